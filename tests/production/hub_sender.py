@@ -6,10 +6,12 @@ each, the account gets the history's tier and opening balance.
 
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 from typing import ClassVar
 
 from localnet.hub_messages import Customer, Order
 from localnet.payment_hub import FINAL_STATUSES, Status
+from tallystick import BlockingWallet
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tests.lifecycle.actions import lift_restrictions, perform_action
 from tests.lifecycle.gateway import PacsSender, parse_outcome
@@ -19,8 +21,6 @@ from tests.lifecycle.senders import Sender
 from tests.lifecycle.views import Account, Outcome, Payment, format_decimal
 
 SETTLEMENT_TIER = 3
-OTHER_OUTCOMES = ("rejected for insufficient funds", "declined for review")
-"""The gateway lets such a payment queue, or wait for its review."""
 
 
 class HubSender(Sender):
@@ -39,10 +39,6 @@ class HubSender(Sender):
         self.balance_changes: dict[str, int] = {}
         """What each history did to the settlement account's available balance."""
         self._creditors: dict[Account, Customer] = {}
-
-    @classmethod
-    def supports(cls, history: History) -> bool:
-        return super().supports(history) and history.name not in OTHER_OUTCOMES
 
     def play(self, histories: Sequence[History]) -> None:
         """Play the queued histories while the account is nearly empty, and the held ones last,
@@ -77,8 +73,18 @@ class HubSender(Sender):
 
     def _set_tier(self, tier: int) -> int:
         change = {"account": [{"account": self.account.id.hex(), "tier": tier}]}
-        assert self.harness.get_role_wallet(ISSUER, "issuer").apply_change(change)
+        assert self._governor.apply_change(change)
         return tier
+
+    @cached_property
+    def _governor(self) -> BlockingWallet:
+        """To change a tier a second time, the governor's token must read the current one."""
+        site = self.harness.sites[ISSUER]
+        scopes = "--scope=submit", "--scope=read:own", "--scope=read:all"
+        identity = "--subject=governor", f"--participant={ISSUER}"
+        token = site.files.run("network", "token", ".", *identity, *scopes).strip()
+        wallet = BlockingWallet.connect(site.file, site.signer, token=token)
+        return self.harness.stack.enter_context(wallet)
 
     def _play_history(self, payment: Payment) -> None:
         harness, history = self.harness, payment.history

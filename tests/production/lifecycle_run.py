@@ -22,10 +22,26 @@ from tests.lifecycle.histories import ASSET, HISTORIES, ROWS_TIER, SLOW_HISTORIE
 from tests.lifecycle.views import Account
 from tests.production.hub_sender import HubSender
 
-PLAYABLE_HISTORIES = tuple(
-    history for history in (*HISTORIES, *SLOW_HISTORIES) if not history.name.startswith("still ")
+FIXED_NAMES = (
+    "settled",
+    "held and released",
+    "held and denied",
+    "captured in part",
+    "queued and settled",
 )
-"""The network is shared, so no payment may stay pending. A held one would also stop pruning."""
+"""The payee's bank sees all of some of these payments, only the end of others, and none of one."""
+ROTATING_NAMES = (
+    "held and cancelled",
+    "split",
+    "restricted payee",
+    "seized",
+    "deal settled",
+    "netted",
+)
+"""Add only histories that end, because the network is shared and a held payment stops pruning."""
+PLAYABLE_HISTORIES = tuple(
+    row for row in (*HISTORIES, *SLOW_HISTORIES) if row.name in (*FIXED_NAMES, *ROTATING_NAMES)
+)
 CLIENT_SENDERS = {name: cls for name, cls in conformance.SENDERS.items() if name != "pacs"}
 SENDERS = CLIENT_SENDERS | {"hub": HubSender}
 CUSTOMER = "customer"

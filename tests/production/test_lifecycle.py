@@ -10,16 +10,8 @@ from tests.lifecycle.harness import PAYEE_BANK, LifecycleHarness
 from tests.lifecycle.histories import ASSET, History
 from tests.lifecycle.readers import READERS
 from tests.production.hub_sender import HubSender
-from tests.production.lifecycle_run import PLAYABLE_HISTORIES, SENDERS
+from tests.production.lifecycle_run import FIXED_NAMES, PLAYABLE_HISTORIES, SENDERS
 
-FIXED_NAMES = (
-    "settled",
-    "held and released",
-    "held and denied",
-    "captured in part",
-    "queued and settled",
-)
-"""The payee's bank sees all of some of these payments, only the end of others, and none of one."""
 HUB_HISTORIES = list(filter(HubSender.supports, PLAYABLE_HISTORIES))
 BETWEEN_BANKS = [
     row for row in PLAYABLE_HISTORIES if row.order.kind not in ("seizure", "redemption")
@@ -38,7 +30,7 @@ def rotate_by_history(cases: Iterable[tuple[str, ...]]) -> list[object]:
     return [
         pytest.param(
             *case,
-            marks=[] if case[-1] in FIXED_NAMES else pytest.mark.rotating(one_in=8, group=case[-1]),
+            marks=[] if case[-1] in FIXED_NAMES else pytest.mark.rotating(one_in=4, group=case[-1]),
         )
         for case in cases
     ]

@@ -139,4 +139,3 @@ def test_bank_check_finds_no_error(production: ProductionNetwork) -> None:
         assert report["can"] == dict.fromkeys(
             ("send", "receive", "screen", "approve", "restore"), True
         )
-        print([entry for entry in report["findings"] if entry["severity"] != "ok"])
