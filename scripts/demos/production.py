@@ -185,7 +185,7 @@ class ProductionDemo(production_day.ProductionDay):
         self.console.begin_chapter("Check both banks")
         for bank in self.production.banks:
             self.console.print_command(f"{bank.name}$ tallystick bank check")
-            self.console.print_output(bank.run("bank", "check", exit_code=(0, 3)))
+            self.console.print_output(bank.check())
         self.console.print_success("neither bank has an error")
 
     def compare_state_roots(self) -> None:

@@ -73,8 +73,9 @@ class ProductionNetwork:
         """Create the banks' root keys, and found the network."""
         consortium, folder = self.consortium, self.consortium.folder
         self.hsm = self._create_hsm()
-        safes = {}
-        for name, hsm, key_count in (BANK_A, None, 2), (BANK_B, self.hsm, 1):
+        safes: dict[str, RootKeySafe] = {}
+        for name, key_count in (BANK_A, 2), (BANK_B, 1):
+            hsm = self.hsm if name == BANK_B else None
             safes[name] = RootKeySafe(folder / "ceremony" / name, folder / "offline" / name, hsm)
             consortium.root_keys[name] = safes[name].create_keys(key_count)
         charter = [

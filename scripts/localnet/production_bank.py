@@ -5,6 +5,7 @@ import random
 import secrets
 import time
 from collections.abc import Callable, Container, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
@@ -38,7 +39,10 @@ SETUP_RUNS_MAX: Final = 10
 START_S_MAX: Final = 3 * BUSY_S
 """`bank run` starts three services in turn."""
 
+CHECK_RETRIES: Final = 2
+
 _EXIT_WAITING: Final = 3
+_EXITS_WITHOUT_ERROR: Final = (0, 3)
 _READY_LINE: Final = "The bank is ready."
 _ASSET_TABLE: Final = """
 [[asset]]
@@ -193,7 +197,7 @@ class ProductionBank:
 
     def render_settings(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> str:
         """Return `bank.toml`. `values` are further top-level keys, and `lists` further lists."""
-        settings = {
+        settings: dict[str, object] = {
             "name": self.name.replace("-", " ").title(),
             "bic": self.bic,
             "gateway": f"127.0.0.1:{self.gateway_port}",
@@ -331,6 +335,17 @@ class ProductionBank:
             return bool(self.party.status(BOOKS, BUSY_S)["height"] >= height)
 
         wait_until(has_indexed, f"the books of {self.name} lack block {height}", BUSY_S)
+
+    def check(self, *options: str) -> str:
+        """Return the output of `bank check`. Raise `ScriptError` if it keeps finding an error.
+
+        On a busy machine, the books service can lag by more than its limit for a moment.
+        """
+        for _ in range(CHECK_RETRIES):
+            self.wait_for_books()
+            with suppress(ScriptError):
+                return self.run("bank", "check", *options, exit_code=_EXITS_WITHOUT_ERROR)
+        return self.run("bank", "check", *options, exit_code=_EXITS_WITHOUT_ERROR)
 
     def fetch_balance_minor(self, asset: str = "EUR", account: str = "") -> int:
         """Return the proven, available balance of the settlement account, or of `account`."""

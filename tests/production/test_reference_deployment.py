@@ -2,6 +2,7 @@
 their root keys are offline.
 """
 
+import json
 from itertools import permutations
 
 import pytest
@@ -134,7 +135,7 @@ def test_bank_check_finds_no_error(production: ProductionNetwork) -> None:
     for bank in production.banks:
         backups = bank.folder.parent / "backups" / bank.name
         bank.run("bank", "backup", f"--to={backups / 'data'}", f"--keys-to={backups / 'keys'}")
-        report = bank.query("bank", "check", exit_code=(0, 1, 3))
+        report = json.loads(bank.check("--json"))
         assert [entry for entry in report["findings"] if entry["severity"] == "error"] == []
         assert report["can"] == dict.fromkeys(
             ("send", "receive", "screen", "approve", "restore"), True
