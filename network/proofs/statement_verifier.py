@@ -8,6 +8,9 @@ amounts are positive and every payment is proven, so none can be omitted, not ev
 out. Held, reserved and queued payments, seizures and redemptions are not in the hourly totals, so
 the record also counts how many of them began and ended.
 
+A record drops old totals only when the account sends again, so an interval may be longer if the
+later record still has them all (`has_totals_since`).
+
 A longer statement is a chain of such intervals. The file format is in
 `tallystick.network.proofs.statement_file`; the books service or a wallet collects the proofs.
 """
@@ -65,7 +68,7 @@ from tallystick.network.wire.transactions import Instruction
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, unknown_kind_number
 
 RECORD_INTERVAL_MS_MAX: Final = 86_400_000
-"""The maximum time between two consecutive records, because a record keeps only recent totals."""
+"""The time for which a record keeps its hourly totals, however often the account sends."""
 
 _KNOWN_CAUSES: Final = frozenset(
     {Cause.TRANSACTION, Cause.RELEASED, Cause.DENIED, Cause.LAPSED, Cause.CANCELLED}
@@ -122,6 +125,15 @@ def check_statement(verifier: Verifier, statement: ProvenStatement) -> Verdict:
         height=last_header.height,
         time_ms=last_header.time_ms,
     )
+
+
+def has_totals_since(contents: AccountContents, time_ms: int) -> bool:
+    """Return whether a record still has every hourly total from `time_ms` on.
+
+    For each asset, it keeps the 24 hours before the hour in which the account last sent it.
+    """
+    last_hour = (time_ms + RECORD_INTERVAL_MS_MAX) // HOUR_MS
+    return all(sent.hour <= last_hour for _, sent in contents.sent)
 
 
 class TimedMovement(NamedTuple):
@@ -191,20 +203,24 @@ class _StatementChecker:
         return check_record(self._verifier, signed_record)
 
     def check_period(self) -> str:
-        """Check that the statement's account snapshots are in block order and at most 24 hours
-        apart.
+        """Check that the account snapshots are in block order, and that each has the hourly totals
+        since the one before.
         """
-        for earlier, later in pairwise(self.headers):
-            require_proof(earlier.height < later.height, "the records are not in block order")
-            interval_ms = later.time_ms - earlier.time_ms
+        for (earlier, later), contents in zip(
+            pairwise(self.headers), self._contents[1:], strict=True
+        ):
             require_proof(
-                0 <= interval_ms <= RECORD_INTERVAL_MS_MAX,
+                earlier.height < later.height and earlier.time_ms <= later.time_ms,
+                "the records are not in block order",
+            )
+            require_proof(
+                has_totals_since(contents, earlier.time_ms),
                 f"the records at heights {earlier.height} and {later.height} are more than "
-                "24 hours apart",
+                "24 hours apart, and the account sent payments after the first 24",
             )
         first_header, last_header = self.headers[0], self.headers[-1]
         return (
-            f"consecutive records are at most 24 hours apart, from {first_header.time_ms} to "
+            f"the records have all hourly totals from {first_header.time_ms} to "
             f"{last_header.time_ms} ms"
         )
 

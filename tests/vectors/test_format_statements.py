@@ -73,8 +73,8 @@ def verify_independently(statement: list[Any]) -> None:
     assert last_position[0] <= snapshots[-1][0][4]
     for (start_header, before), (end_header, after) in pairwise(snapshots):
         assert start_header[4] < end_header[4]
-        assert end_header[7] - start_header[7] <= 86_400_000
         start_hour = start_header[7] // HOUR_MS
+        assert all(window[0] <= start_hour + 24 for _, window in after[7])
         balances, sent = Counter(dict(before[6])), sent_by_hour(before, start_hour)
         for height, hour, asset, received_minor, sent_minor in movements:
             if start_header[4] < height <= end_header[4]:

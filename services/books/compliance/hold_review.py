@@ -63,7 +63,7 @@ _RESOLVE_ACTIONS: Final = {
     Ruling.DENY: ResolveAction.DENY,
     Ruling.CANCEL: ResolveAction.CANCEL,
 }
-_HIT_MESSAGE: Final = "This payment cannot be released while it has a sanctions hit."
+_HIT_MESSAGE: Final = "This payment cannot be released until a compliance officer has reviewed it."
 _KINDS: Final[tuple[type[Decide | Resolve], ...]] = Decide, Resolve
 
 log = structlog.get_logger("tallystick.books.pages")
@@ -287,6 +287,7 @@ async def _fetch_reviewers(page_request: PageRequest, bank: int, root: bytes) ->
     except (WalletError, TimeoutError) as error:
         log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
         return ()
+    await page_request.load_account_names(appointed)
     return (root, *(reviewer for reviewer in appointed if reviewer != root))
 
 

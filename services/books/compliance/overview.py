@@ -15,6 +15,7 @@ from tallystick.services.books.compliance.blocked_payments import (
     fetch_blocked_payments,
     parse_blocked_filters,
 )
+from tallystick.services.books.compliance.cases.payment_cases import find_payment_cases
 from tallystick.services.books.compliance.controls.incoming_findings import (
     IncomingPage,
     list_incoming_findings,
@@ -104,10 +105,13 @@ async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
     as_of, worklist = await page_request.run_query_for_day(
         day, load_worklist, day, page_request.now_ms, cursors, filters
     )
+    held_payments = [case.payment for case in (*worklist.waiting.cases, *worklist.decided.cases)]
+    compliance = page_request.identity.compliance
     return page_request.render_page(
         "compliance.html",
         as_of,
         work=worklist,
+        case_numbers=await page_request.run_query(find_payment_cases, held_payments, compliance),
         day=day,
         before=cursors.before,
         cursors=cursors,

@@ -6,6 +6,7 @@ The gateway shares the bank's store and owns the format of its messages, so it i
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 from sqlalchemy import Connection
@@ -69,6 +70,38 @@ class MessageMatch(NamedTuple):
     commitment: bytes | None = None
 
 
+class MessageKey(NamedTuple):
+    """A payment whose message's progress is requested."""
+
+    id: bytes
+    payer: bytes
+    payer_bank: int | None
+    payee_bank: int | None
+    commitment: bytes | None
+
+
+class Delivery(Enum):
+    """Whether the bank's payment hub has the message of a settled incoming payment."""
+
+    DUE = auto()
+    WITHHELD = auto()
+    DONE = auto()
+
+
+class MessageProgress(NamedTuple):
+    """When the gateway received a payment's message, and what it has done with it."""
+
+    received_ms: int
+    delivery: Delivery | None
+    """None for an outgoing payment."""
+    delivered_ms: int | None
+    """When the other bank's gateway got an outgoing message, or the hub an incoming one."""
+    reported: tuple[str, int] | None = None
+    """For an outgoing payment, the final status that the hub was sent, and when."""
+    screened_ms: int | None = None
+    """When an incoming message was found clear under the lists in force."""
+
+
 class MessageSource(Protocol):
     """Reads a bank's payment messages. Results are empty unless the store belongs to `bank`."""
 
@@ -81,6 +114,12 @@ class MessageSource(Protocol):
         rejections: Collection[PaymentKey],
     ) -> Mapping[PaymentKey, PaymentMessage]:
         """Return the readable messages of ledger payments, and of rejection markers."""
+        ...
+
+    def read_progress(
+        self, connection: Connection, bank: int, payments: Collection[MessageKey]
+    ) -> Mapping[MessageKey, MessageProgress]:
+        """Return the progress of those payments that have a stored message."""
         ...
 
     def search(

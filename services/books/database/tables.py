@@ -25,7 +25,7 @@ from sqlalchemy import (
     TypeDecorator,
 )
 
-from tallystick.network.wire.transactions import Issue, Redeem, Seize
+from tallystick.network.wire.transactions import Attest, Issue, Redeem, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.database.control_tables import (
     ControlTables,
@@ -63,6 +63,7 @@ CHUNK_ENTRIES: Final = 1_024
 """Number of entries summarized by one row of `stretches`."""
 REMOVAL_KINDS: Final = (NUMBER_BY_KIND[Seize], NUMBER_BY_KIND[Redeem])
 """The kinds that debit an account without counting towards its limits."""
+ATTEST: Final = NUMBER_BY_KIND[Attest]
 
 PERMANENT_METADATA: Final = MetaData()
 """The tables that a rebuild does not touch."""
@@ -340,6 +341,7 @@ def _define_payment_tables(metadata: MetaData, generation: int) -> tuple[Table, 
         ("request", (columns.request,), columns.request.is_not(None)),
         ("issues", (columns.asset, columns.position), columns.kind == NUMBER_BY_KIND[Issue]),
         ("removals", (columns.position,), columns.kind.in_(REMOVAL_KINDS)),
+        ("administrative", (columns.position,), columns.asset.is_(None) & (columns.kind != ATTEST)),
     )
     for name, keys, predicate in partial_indexes:
         Index(

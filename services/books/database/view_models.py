@@ -66,6 +66,18 @@ class LegDetail:
         return fields | {"side": "payer", "reserved_change_minor": str(paid_minor - moved_minor)}
 
 
+class LaterStatus(StrEnum):
+    """What has become of a payment since its outcome on the ledger. The values are labels."""
+
+    UNDER_REVIEW = "Under review"
+    NOT_DELIVERED = "Not delivered"
+    """It has settled, but the gateway has withheld its message from the bank's payment hub."""
+    RETURNED = "Returned"
+    PARTLY_RETURNED = "Partly returned"
+    REFUNDED = "Refunded"
+    PARTLY_REFUNDED = "Partly refunded"
+
+
 class _GatewayDetails:
     """The properties that lines and payments derive from a marker's note or from their message."""
 
@@ -189,6 +201,19 @@ class IndexedPayment(_GatewayDetails):
     """Set only where it was requested (`message_details.attach_gateway_messages`)."""
     decline: BankDecline | None = None
     """For a DECLINED payment, the bank whose status prevented it, if any."""
+    later_status: LaterStatus | None = None
+    """Set only where it was requested (`current_payments.attach_later_statuses`)."""
+
+    @property
+    def debtor_name(self) -> str:
+        """The debtor as the message names them, or else the payer's name in the directory."""
+        return (self.message.debtor.name if self.message else "") or self.payer.name
+
+    @property
+    def creditor_name(self) -> str:
+        """The creditor as the message names them, or else the payee's name in the directory."""
+        name = self.message.creditor.name if self.message else ""
+        return name or ("" if self.payee is None else self.payee.name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -312,15 +337,13 @@ class Position:
     asset: Asset
     balance_minor: int
     own_minor: int
-    """The available balance of the bank's root account."""
+    """The available balance of the bank's root account and settlement account."""
     own_reserved_minor: int = 0
-    """The funds that the root account's pending payments have reserved."""
+    """The funds that those accounts' pending payments have reserved."""
 
     @property
     def customers_minor(self) -> int:
-        """The total in all accounts except the root account, including funds reserved for held
-        payments.
-        """
+        """The total in all other accounts, including funds reserved for held payments."""
         return self.balance_minor - self.own_minor - self.own_reserved_minor
 
 

@@ -49,6 +49,7 @@ async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
     banks = await page_request.pages.books.load_banks()
     query, fields, error_message = parse_account_filters(page_request, banks)
     as_of, page_data = await page_request.run_query_for_day(day, load_accounts_page, query)
+    await page_request.load_account_names(entry.known.account for entry in page_data.accounts)
     return page_request.render_page(
         "accounts.html",
         as_of,

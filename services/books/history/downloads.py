@@ -17,7 +17,6 @@ from tallystick.services.books.api.spreadsheets.cells import (
     TimestampCell,
 )
 from tallystick.services.books.api.table_export import Table, send_table
-from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import (
     ChangeKind,
@@ -37,13 +36,13 @@ from tallystick.services.books.queries import (
     list_accounts_with_balances,
     list_asset_codes,
     list_governance_changes,
-    list_payments,
 )
 from tallystick.services.books.queries.account_lookup import ACCOUNTS_MAX
+from tallystick.services.books.queries.current_payments import list_current_payments
 from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.governance_changes import CHANGES_MAX
 from tallystick.services.books.web.formatting import KINDS, Day, extract_uetr
-from tallystick.services.books.web.list_filters import parse_list_filters
+from tallystick.services.books.web.list_filters import parse_payment_list_filters
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.services.books.web.templating import describe_limit_scope
@@ -103,13 +102,8 @@ async def download_payments(page_request: PageRequest) -> web.StreamResponse:
         if name not in _EXPORT_PARAMETERS
     }
     assets = await page_request.run_query(list_asset_codes)
-    filters = parse_list_filters(
-        query,
-        await page_request.pages.books.load_banks(),
-        page_request.pages.zone,
-        assets,
-        MarkerFilter.REJECTIONS,
-    )
+    banks = await page_request.pages.books.load_banks()
+    filters = parse_payment_list_filters(query, banks, page_request.pages.zone, assets)
     return await _send_download(
         page_request,
         "payments",
@@ -154,7 +148,7 @@ async def _iter_payment_rows(
 ) -> AsyncIterator[Sequence[Row]]:
     next_query: PaymentQuery | None = replace(query, limit=LIMIT_MAX)
     while next_query is not None:
-        result_page = await page_request.run_query(list_payments, next_query)
+        result_page = await page_request.run_query(list_current_payments, next_query)
         yield [_build_payment_row(payment) for payment in result_page.lines]
         next_query = next_query.next(result_page)
 
@@ -179,8 +173,8 @@ def _build_payment_row(payment: IndexedPayment) -> Row:
         extract_uetr(payment.id) or payment.id.hex(),
         payment.place.height,
         payment.place.index,
-        payer.name or None,
-        payee.name if payee is not None and payee.name else None,
+        payment.debtor_name or None,
+        payment.creditor_name or None,
     )
 
 

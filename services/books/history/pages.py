@@ -3,6 +3,7 @@
 from typing import Final, NamedTuple
 
 from aiohttp import hdrs, web
+from sqlalchemy import func, select
 
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt, Status
@@ -15,12 +16,12 @@ from tallystick.services.books.compliance.fraud_alerts.pages import can_record_d
 from tallystick.services.books.compliance.fraud_alerts.queries import find_fraud_alert
 from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.database.view_models import AsOf, IndexedPayment, SignedChange, Usage
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.history.resubmissions import find_resubmission
+from tallystick.services.books.history.timeline import Timeline, load_timeline
 from tallystick.services.books.payments.control_signing import can_sign
 from tallystick.services.books.payments.duplicate_check import BEFORE
 from tallystick.services.books.payments.instructions import (
@@ -34,16 +35,17 @@ from tallystick.services.books.queries import (
     get_payment,
     list_asset_codes,
     list_governance_changes,
-    list_payments,
 )
+from tallystick.services.books.queries.current_payments import list_current_payments
 from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.payee_names import with_payee_names
-from tallystick.services.books.queries.payment_refs import REFUNDS_SHOWN_MAX, list_refunds
+from tallystick.services.books.queries.payment_refs import REFUNDS_SHOWN_MAX
 from tallystick.services.books.queries.receipt_redaction import (
     can_read_receipt,
     fetch_visible_receipt,
 )
-from tallystick.services.books.web.list_filters import parse_list_filters
+from tallystick.services.books.queries.resubmissions import find_resubmission
+from tallystick.services.books.web.list_filters import parse_payment_list_filters
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
@@ -63,21 +65,26 @@ PAGES: Final = PageTable()
 async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the filtered list of payments, newest first."""
     assets = await page_request.run_query(list_asset_codes)
-    filters = parse_list_filters(
-        page_request.request.query,
-        await page_request.pages.books.load_banks(),
-        page_request.pages.zone,
-        assets,
-        MarkerFilter.REJECTIONS,
-    )
-    page = await page_request.run_query(list_payments, filters.query)
+    banks = await page_request.pages.books.load_banks()
+    query, zone = page_request.request.query, page_request.pages.zone
+    filters = parse_payment_list_filters(query, banks, zone, assets)
+    page = await page_request.run_query(list_current_payments, filters.query)
     return page_request.render_page(
         "payments.html",
         page.as_of,
         page=page,
         filters=filters,
         path="/payments",
+        open_approvals=await page_request.run_query(_count_open_approvals, page_request.now_ms),
     )
+
+
+def _count_open_approvals(snapshot: ReadSnapshot, viewer: Viewer, now_ms: int) -> int:
+    """Count the bank's transactions that are not on the ledger because they lack a signature."""
+    if viewer.staff_bank is None:
+        return 0
+    conditions = APPROVALS.c.bank == viewer.staff_bank, APPROVALS.c.open_until_ms > now_ms
+    return snapshot.connection.scalar(select(func.count()).where(*conditions)) or 0
 
 
 @PAGES.add("GET /payments/{place}/receipt", log=AccessAction.EXPORT)
@@ -103,7 +110,7 @@ class _PaymentPageData(NamedTuple):
     as_of: AsOf
     payment: IndexedPayment
     changes: tuple[SignedChange, ...]
-    refunds: tuple[LedgerPosition, ...]
+    timeline: Timeline
     remaining_limit: Usage | None
     fraud_alert: FraudAlertView | None
     resubmission: IndexedPayment | None
@@ -119,35 +126,7 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
     replica would report that the payment does not exist.
     """
     position = parse_position(page_request.request.match_info["place"])
-
-    def load_page_data(snapshot: ReadSnapshot) -> _PaymentPageData:
-        payment = get_payment(with_payee_names(snapshot), page_request.viewer, position)
-        change_query = ChangeQuery(
-            before=LedgerPosition(position.height, position.index + 1), limit=1
-        )
-        change_lines = (
-            list_governance_changes(snapshot, page_request.viewer, change_query).lines
-            if payment.kind in CHANGE_KINDS
-            else ()
-        )
-        return _PaymentPageData(
-            snapshot.as_of,
-            payment,
-            tuple(change for change in change_lines if change.place == position),
-            list_refunds(snapshot, position),
-            _find_remaining_allowance(snapshot, page_request.viewer, payment),
-            find_fraud_alert(snapshot, page_request.viewer, payment),
-            find_resubmission(
-                with_payee_names(snapshot),
-                page_request.viewer,
-                payment.payer.account,
-                payment,
-            ),
-            load_signed_instruction(with_payee_names(snapshot), page_request.viewer, payment),
-            build_queue_offer(snapshot, page_request.viewer, payment),
-        )
-
-    data = await run_query(page_request.request, load_page_data)
+    data = await run_query(page_request.request, _load_payment_page, page_request, position)
     payment = data.payment
     hold_outcome = payment.hold_outcome
     offer = data.offer
@@ -157,7 +136,7 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
         data.as_of,
         payment=payment,
         changes=data.changes,
-        refunds=data.refunds,
+        timeline=data.timeline,
         refunds_max=REFUNDS_SHOWN_MAX,
         still=data.remaining_limit,
         notice=data.fraud_alert,
@@ -171,6 +150,31 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
         uetr=parse_uetr_id(payment.id),
         advice=offer_advice or advice_for_entry(payment),
         queue_url=offer.url if offer is not None and can_sign(page_request) else None,
+    )
+
+
+def _load_payment_page(
+    snapshot: ReadSnapshot, page_request: PageRequest, position: LedgerPosition
+) -> _PaymentPageData:
+    viewer, named_snapshot = page_request.viewer, with_payee_names(snapshot)
+    payment = get_payment(named_snapshot, viewer, position)
+    change_query = ChangeQuery(before=LedgerPosition(position.height, position.index + 1), limit=1)
+    change_lines = (
+        list_governance_changes(snapshot, viewer, change_query).lines
+        if payment.kind in CHANGE_KINDS
+        else ()
+    )
+    now_ms, compliance = page_request.now_ms, page_request.identity.compliance
+    return _PaymentPageData(
+        snapshot.as_of,
+        payment,
+        tuple(change for change in change_lines if change.place == position),
+        load_timeline(named_snapshot, viewer, position, now_ms, compliance),
+        _find_remaining_allowance(snapshot, viewer, payment),
+        find_fraud_alert(snapshot, viewer, payment),
+        find_resubmission(named_snapshot, viewer, payment.payer.account, payment),
+        load_signed_instruction(named_snapshot, viewer, payment),
+        build_queue_offer(snapshot, viewer, payment),
     )
 
 

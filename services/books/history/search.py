@@ -8,7 +8,7 @@ parsed in `amount_input`.
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -24,6 +24,7 @@ from tallystick.services.books.database.view_models import AsOf, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history.partial_search import search_partial_matches
 from tallystick.services.books.queries import PaymentQuery, list_asset_codes, list_payments
+from tallystick.services.books.queries.current_payments import attach_later_statuses
 from tallystick.services.books.queries.payee_names import find_payee_accounts
 from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.web.amount_input import parse_possible_amounts
@@ -143,10 +144,27 @@ def search_payments(
     time_ms = 0 if position is None else get_block_time_ms(snapshot, position.height)
     return SearchResults(
         snapshot.as_of,
-        tuple(result_group for result_group in groups.values() if result_group.payments),
+        tuple(
+            replace(group, payments=_keep_latest_outcomes(snapshot, viewer, group.payments))
+            for group in groups.values()
+            if group.payments
+        ),
         position,
         time_ms,
     )
+
+
+def _keep_latest_outcomes(
+    snapshot: ReadSnapshot, viewer: Viewer, payments: Sequence[IndexedPayment]
+) -> tuple[IndexedPayment, ...]:
+    """Drop the beginning of each pending payment whose end was found too."""
+    places = {payment.place for payment in payments}
+    latest = [
+        payment
+        for payment in payments
+        if payment.hold_outcome is None or payment.hold_outcome.ended not in places
+    ]
+    return attach_later_statuses(snapshot, viewer, latest)
 
 
 def _add_partial_matches(
@@ -159,6 +177,7 @@ def _add_partial_matches(
     """Extend the search results with payments that match the search text only partially."""
     matches, position = search_partial_matches(snapshot, viewer, text, before, GROUP_SIZE_MAX)
     time_ms = 0 if position is None else get_block_time_ms(snapshot, position.height)
+    matches = _keep_latest_outcomes(snapshot, viewer, matches)
     return replace(results, fragments=matches, fragments_to=position, fragments_ms=time_ms)
 
 

@@ -63,6 +63,7 @@ async def list_signers(page_request: PageRequest) -> tuple[bytes, ...]:
     except (WalletError, TimeoutError) as error:
         log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
         reviewers = ()
+    await page_request.load_account_names(reviewers)
     return (root_account, *(reviewer for reviewer in reviewers if reviewer != root_account))
 
 

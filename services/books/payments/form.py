@@ -395,6 +395,7 @@ async def _render_payment_form(
     occasion: str = "",
 ) -> web.Response:
     as_of, accounts, assets = await page_request.run_query(load_payment_form_options)
+    await page_request.load_account_names(known.account for known in accounts)
     return page_request.render_page(
         "pay.html",
         as_of,

@@ -6,7 +6,7 @@ from typing import Any
 from sqlalchemy import Select, Table, bindparam, select
 
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
+from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.active_limits import last_position
@@ -36,5 +36,15 @@ def _select_settlement_roles(bank_roles: Table) -> Select[*tuple[Any, ...]]:
 
 def list_pooled_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
     """Return the bank's root account and settlement account, which pay for many customers."""
-    root = account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)
+    root = derive_root_account(snapshot.genesis, bank)
     return {root, get_settlement_accounts(snapshot).get(bank, root)}
+
+
+def derive_root_account(genesis: Genesis, bank: int) -> bytes:
+    """Return the id of a bank's root account."""
+    return account_id(_derive_chain(genesis), ParticipantId(bank), 0)
+
+
+@lru_cache(maxsize=2)
+def _derive_chain(genesis: Genesis) -> int:
+    return chain_of(genesis_hash(genesis))

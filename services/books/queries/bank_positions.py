@@ -9,14 +9,16 @@ from collections.abc import Iterable, Mapping
 from sqlalchemy import ColumnElement, func, select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
-from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Position, Supply
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.bank_flows import QUARTER_MS
 from tallystick.services.books.index.projection.decoded_transactions import REDEEM
+from tallystick.services.books.queries.bank_accounts import (
+    derive_root_account,
+    get_settlement_accounts,
+)
 from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.index_ranges import (
     issuance_condition,
@@ -45,27 +47,21 @@ def list_bank_positions(
     is_other_bank_requested = len(bank_filter) > 1
     holdings = {} if is_other_bank_requested else _load_holdings(snapshot)
     assets = assets_by_number(snapshot, {asset for _, asset in holdings})
-    chain = chain_of(genesis_hash(snapshot.genesis))
+    settlement_accounts = get_settlement_accounts(snapshot)
     end_position = last_block_position(snapshot.as_of.height)
     bank_positions = []
     for (participant, asset), balance_minor in holdings.items():
         if bank_filter and participant not in bank_filter:
             continue
-        root_account = lookup_account_number(
-            snapshot, account_id(chain, ParticipantId(participant), 0)
-        )
-        root_totals = fetch_running_totals(snapshot, root_account, asset, end_position)
+        root_account = derive_root_account(snapshot.genesis, participant)
+        own_minor = reserved_minor = 0
+        for account in {root_account, settlement_accounts.get(participant, root_account)}:
+            number = lookup_account_number(snapshot, account)
+            own_minor += fetch_running_totals(snapshot, number, asset, end_position).balance_minor
+            reserved_minor += load_reserved_funds(snapshot, number, end_position)[asset]
         name = bank_name(snapshot, participant)
-        reserved_minor = load_reserved_funds(snapshot, root_account, end_position)[asset]
         bank_positions.append(
-            Position(
-                participant,
-                name,
-                assets[asset],
-                balance_minor,
-                root_totals.balance_minor,
-                reserved_minor,
-            )
+            Position(participant, name, assets[asset], balance_minor, own_minor, reserved_minor)
         )
     return tuple(
         sorted(bank_positions, key=lambda position: (position.asset.code, position.participant))

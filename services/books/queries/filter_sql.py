@@ -4,22 +4,26 @@ Each row is checked again before it is shown, but the SQL conditions are still r
 for hidden data must match nothing, or the number of results would leak it.
 """
 
-from sqlalchemy import ColumnElement, and_, not_, or_
+from sqlalchemy import ColumnElement, and_, func, not_, or_, select
 
 from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.markers import (
     MarkerFilter,
     marker_condition,
     rejection_condition,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import ATTEST
 from tallystick.services.books.database.visibility import AML_REJECTION_REASONS, Viewer
-from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.filters import ListView, PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
+    administrative_condition,
     bank_condition,
     issuance_condition,
     settled_condition,
 )
+from tallystick.services.books.queries.periods import find_height_at
 
 
 def build_filter_conditions(
@@ -51,7 +55,34 @@ def build_filter_conditions(
         if should_show_gateway_rejections(viewer, query):
             is_payment = or_(is_payment, rejection_condition(snapshot.tables.payments))
         conditions.append(is_payment)
-    return conditions
+    return conditions + _build_view_conditions(snapshot, query)
+
+
+def _build_view_conditions(
+    snapshot: ReadSnapshot, query: PaymentQuery
+) -> list[ColumnElement[bool]]:
+    payments, waits = snapshot.tables.payments.c, snapshot.tables.waits.c
+    if query.view is ListView.ALL:
+        return []
+    if query.view is ListView.ADMINISTRATIVE:
+        return [administrative_condition(snapshot)]
+    if query.view is ListView.ATTESTATIONS:
+        return [payments.kind == ATTEST]
+    last_position = find_last_listed_position(snapshot, query)
+    # With EXISTS, PostgreSQL would first read every payment that was ever pending.
+    ended = select(waits.ended).where(
+        waits.payer == payments.payer, waits.position == payments.position
+    )
+    is_open = func.coalesce(ended.limit(1).scalar_subquery(), last_position + 1) > last_position
+    is_final = payments.status.not_in([int(Status.QUEUED), int(Status.HELD)])
+    return [payments.asset.is_not(None), or_(is_final, is_open)]
+
+
+def find_last_listed_position(snapshot: ReadSnapshot, query: PaymentQuery) -> int:
+    """Return the end of the period that a list covers, whichever of its pages is read."""
+    if query.to_ms is None:
+        return last_block_position(snapshot.as_of.height)
+    return last_block_position(find_height_at(snapshot, query.to_ms - 1))
 
 
 def should_show_gateway_rejections(viewer: Viewer, query: PaymentQuery) -> bool:

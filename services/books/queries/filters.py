@@ -4,6 +4,7 @@ A filter that is None matches everything. Visibility rules and query execution a
 """
 
 from dataclasses import dataclass, replace
+from enum import StrEnum
 from typing import Any, Final
 
 from tallystick.network.proofs.payment_details import to_payment_id
@@ -18,6 +19,18 @@ from tallystick.services.books.database.view_models import Page
 
 LIMIT_MAX: Final = 200
 """Maximum number of lines per page."""
+
+
+class ListView(StrEnum):
+    """Which of the ledger's outcomes a list has."""
+
+    ALL = "all"
+    """For programs, which must see every position."""
+    PAYMENTS = "payments"
+    """Transactions that move money. A pending payment that has ended has only its final outcome."""
+    ADMINISTRATIVE = "administrative"
+    """All other transactions, except attestations."""
+    ATTESTATIONS = "attestations"
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +71,7 @@ class PaymentQuery:
     payer_bank: int | None = None
     """Match only payments sent by this bank's accounts."""
     markers: MarkerFilter = MarkerFilter.ALL
+    view: ListView = ListView.ALL
 
     def __post_init__(self) -> None:
         if not 1 <= self.limit <= LIMIT_MAX:

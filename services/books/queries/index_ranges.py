@@ -25,7 +25,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import REMOVAL_KINDS
+from tallystick.services.books.database.tables import ATTEST, REMOVAL_KINDS
 from tallystick.services.books.index.projection.writer_cache import NO_ASSET
 from tallystick.services.books.queries.index_scan import IndexRange
 from tallystick.services.books.queries.name_lookup import asset_exists, lookup_asset_number
@@ -182,6 +182,12 @@ def issuance_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
     partial index exactly, so that the database uses that index.
     """
     return snapshot.tables.payments.c.kind == literal_column(str(ISSUE))
+
+
+def administrative_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:
+    """Return the predicate of the partial index on administrative transactions."""
+    payments = snapshot.tables.payments.c
+    return and_(payments.asset.is_(None), payments.kind != literal_column(str(ATTEST)))
 
 
 def seizure_or_redemption_condition(snapshot: ReadSnapshot) -> ColumnElement[bool]:

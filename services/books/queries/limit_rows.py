@@ -24,6 +24,7 @@ from tallystick.services.books.queries.name_lookup import (
     require_readable_account,
     tier_expression,
 )
+from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.versions import (
     ControlQuery,
     fetch_versions_page,
@@ -86,7 +87,7 @@ def list_active_limit_sets(
         return Page(_list_customer_limit_sets(snapshot, viewer, conditions), snapshot.as_of, None)
     conditions += [_visibility_condition(snapshot, viewer), table.c.limit_rows != NO_ROWS]
     rows, next_cursor = fetch_versions_page(snapshot, table, conditions, query)
-    return Page(_build_limit_sets(snapshot, rows), snapshot.as_of, next_cursor)
+    return Page(_build_limit_sets(snapshot, viewer, rows), snapshot.as_of, next_cursor)
 
 
 def list_limit_set_changes(
@@ -100,7 +101,7 @@ def list_limit_set_changes(
     rows, next_cursor = fetch_versions_page(
         snapshot, snapshot.tables.controls.limit_sets, conditions, query
     )
-    return Page(_build_limit_sets(snapshot, rows), snapshot.as_of, next_cursor)
+    return Page(_build_limit_sets(snapshot, viewer, rows), snapshot.as_of, next_cursor)
 
 
 def get_bank_role_holders(snapshot: ReadSnapshot, viewer: Viewer, bank: int) -> dict[str, Party]:
@@ -219,8 +220,11 @@ def _list_customer_limit_sets(
     return tuple(limit_sets)
 
 
-def _build_limit_sets(snapshot: ReadSnapshot, rows: Sequence[Any]) -> tuple[IndexedLimitSet, ...]:
+def _build_limit_sets(
+    snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]
+) -> tuple[IndexedLimitSet, ...]:
     parties = load_parties_by_account(snapshot, (row.actor for row in rows))
+    parties = attach_payee_names(snapshot, viewer, parties)
     assets = load_assets_by_code(snapshot, (row.asset for row in rows))
     return tuple(
         _build_limit_set(

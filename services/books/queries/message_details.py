@@ -5,7 +5,12 @@ from dataclasses import replace
 from typing import TypeVar
 
 from tallystick.network.wire.money import asset_decimals
-from tallystick.services.books.database.payment_messages import PaymentKey, PaymentMessage
+from tallystick.services.books.database.payment_messages import (
+    MessageKey,
+    MessageProgress,
+    PaymentKey,
+    PaymentMessage,
+)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, IndexedPayment, Line, Party
 from tallystick.services.books.database.visibility import Viewer
@@ -25,6 +30,16 @@ def read_messages(
     if source is None or vault is None or bank is None or not (payments or rejections):
         return {}
     return dict(source.read_messages(snapshot.connection, vault, bank, payments, rejections))
+
+
+def read_message_progress(
+    snapshot: ReadSnapshot, viewer: Viewer, payments: Sequence[MessageKey]
+) -> Mapping[MessageKey, MessageProgress]:
+    """Return what the gateway has done with these payments' messages, for the bank's staff."""
+    source, bank = snapshot.messages, viewer.staff_bank
+    if source is None or bank is None or not payments:
+        return {}
+    return source.read_progress(snapshot.connection, bank, payments)
 
 
 def attach_gateway_messages(

@@ -264,7 +264,7 @@ def _cache_key(
     positions = [None if cursor is None else cursor.position for cursor in (query.after, before)]
     reason = None if query.reason is None else query.reason.number
     filters = (query.asset, query.other, query.amount_min, query.amount_max, query.status)
-    times = query.from_ms, to_ms, query.issues, query.markers.value
+    times = query.from_ms, to_ms, query.issues, query.markers.value, query.view.value
     paging = query.newest_first, query.limit
     return msgspec.msgpack.encode(
         (

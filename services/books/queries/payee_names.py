@@ -4,14 +4,18 @@ Streams, webhooks and API responses never include names, because data that has l
 service cannot be erased.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from typing import TypeVar
 
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.personal_data.payee_directory import find_entries, find_payee_names
 from tallystick.services.personal_data.payee_entry import parse_payee_query
+
+K = TypeVar("K")
 
 
 def with_payee_names(snapshot: ReadSnapshot) -> ReadSnapshot:
@@ -22,8 +26,8 @@ def with_payee_names(snapshot: ReadSnapshot) -> ReadSnapshot:
 
 
 def attach_payee_names(
-    snapshot: ReadSnapshot, viewer: Viewer, parties: Mapping[int, Party]
-) -> Mapping[int, Party]:
+    snapshot: ReadSnapshot, viewer: Viewer, parties: Mapping[K, Party]
+) -> Mapping[K, Party]:
     """Add names from the caller's payee directory to a set of accounts.
 
     The accounts are returned unchanged unless the snapshot was created with `with_payee_names`.
@@ -43,6 +47,19 @@ def attach_payee_names(
         number: replace(party, name=names.get(party.account, ""))
         for number, party in parties.items()
     }
+
+
+def load_account_names(
+    snapshot: ReadSnapshot, viewer: Viewer, accounts: Iterable[bytes]
+) -> dict[bytes, str]:
+    """Return what to call those accounts that are in the viewer's directory, such as customers and
+    reviewers, or that are settlement accounts.
+    """
+    parties = {account: Party(account, None, "") for account in accounts}
+    named_parties = attach_payee_names(snapshot, viewer, parties)
+    names = {account: party.name for account, party in named_parties.items() if party.name}
+    settlement_accounts = parties.keys() & get_settlement_accounts(snapshot).values()
+    return names | dict.fromkeys(settlement_accounts, "Settlement account")
 
 
 def find_payee_accounts(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Mapping[bytes, str]:

@@ -12,10 +12,9 @@ from sqlalchemy import select
 from tallystick.network.proofs.payment_refs import (
     REFUND,
     decode_refund_reference,
-    encode_refund_reference,
 )
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.database.cursor import LedgerPosition, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 
@@ -45,33 +44,6 @@ def find_refund_originals(
         if any(_is_refund_of_leg(row, leg) for leg in original_legs):
             original_by_refund[row.position, row.leg] = original
     return original_by_refund
-
-
-def list_refunds(
-    snapshot: ReadSnapshot, position: LedgerPosition, leg: int | None = None
-) -> tuple[LedgerPosition, ...]:
-    """Return the positions of the settled refunds of a payment or of one leg, oldest first."""
-    payments = snapshot.tables.payments.c
-    refund_positions = set[int]()
-    # The references of a payment's refunds differ only in their last 12 bytes.
-    lowest_reference = encode_refund_reference(position.height, position.index, b"\x00" * 12)
-    highest_reference = encode_refund_reference(position.height, position.index, b"\xff" * 12)
-    legs_by_position = _load_settled_legs(snapshot, {position.position})
-    for paid_leg in legs_by_position.get(position.position, ()):
-        if leg not in (None, paid_leg.leg):
-            continue
-        query = select(payments.position).where(
-            payments.request.between(lowest_reference, highest_reference),
-            payments.payer == paid_leg.payee,
-            payments.payee == paid_leg.payer,
-            payments.status == int(Status.SETTLED),
-        )
-        if paid_leg.kind == INSTRUCTION:
-            query = query.where(payments.asset == paid_leg.asset)
-        refund_positions.update(
-            snapshot.connection.scalars(query.order_by(payments.position).limit(REFUNDS_SHOWN_MAX))
-        )
-    return tuple(map(decode_position, sorted(refund_positions)[:REFUNDS_SHOWN_MAX]))
 
 
 def _load_settled_legs(snapshot: ReadSnapshot, positions: set[int]) -> dict[int, list[AnyRow]]:

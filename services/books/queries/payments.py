@@ -33,10 +33,11 @@ from tallystick.services.books.queries.filter_sql import (
     build_visibility_conditions,
     should_show_gateway_rejections,
 )
-from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.filters import ListView, PaymentQuery
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
+    administrative_condition,
     bank_condition,
     counterparty_index_range,
     issuance_condition,
@@ -282,6 +283,8 @@ def _build_search_ranges(
         )
     if not query.is_unsettled:
         index_condition_sets = _issuance_conditions(snapshot, query) if query.issues else [()]
+        if query.view is ListView.ADMINISTRATIVE:
+            index_condition_sets = [(administrative_condition(snapshot),)]
         return [
             payment_index_range(snapshot, index_conditions, conditions)
             for index_conditions in index_condition_sets

@@ -5,15 +5,19 @@ Verification of statements and collection of account proofs are in other modules
 
 import zlib
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 from zoneinfo import ZoneInfo
 
-from sqlalchemy import select
+from sqlalchemy import Row, select
 
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Receipt, Status
 from tallystick.network.proofs.state_records import PROVEN_RECORD, ProvenRecord
-from tallystick.network.proofs.statement_file import ProvenStatement, build_statement
-from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX
+from tallystick.network.proofs.statement_file import (
+    ProvenStatement,
+    build_statement,
+    decode_account_contents,
+)
+from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX, has_totals_since
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import (
@@ -185,20 +189,39 @@ def _select_account_proofs(
             and proof.time_ms <= previous_proof.time_ms + RECORD_INTERVAL_MS_MAX
         ]
         if not reachable_proofs:
-            raise Refused(
-                RejectReason.NOT_FOUND,
-                "The statement cannot be proven: it needs a proof of the account's balance at "
-                "least every 24 hours, but none was stored within 24 hours after block "
-                f"{previous_proof.height}.",
-            )
+            next_proof = next(proof for proof in candidates if proof.height > previous_proof.height)
+            _require_gap_covered(snapshot, account, previous_proof, next_proof)
+            reachable_proofs = [next_proof]
         selected_proofs.append(reachable_proofs[-1])
-    heights = [proof.height for proof in selected_proofs]
+    return _load_records(snapshot, account, [proof.height for proof in selected_proofs])
+
+
+def _load_records(
+    snapshot: ReadSnapshot, account: bytes, heights: Sequence[int]
+) -> list[ProvenRecord]:
+    columns = ACCOUNT_PROOFS.c
     rows = snapshot.connection.scalars(
         select(columns.data)
         .where(columns.account == account, columns.height.in_(heights))
         .order_by(columns.height)
     )
     return [PROVEN_RECORD.decode_trusted(zlib.decompress(data or b"")) for data in rows]
+
+
+def _require_gap_covered(
+    snapshot: ReadSnapshot, account: bytes, before: Row[Any], after: Row[Any]
+) -> None:
+    """Raise `Refused(NOT_FOUND)` unless the first proof after an outage has the gap's totals."""
+    (record,) = _load_records(snapshot, account, [after.height])
+    if has_totals_since(decode_account_contents(record.value), before.time_ms):
+        return
+    message = (
+        "The statement cannot be proven: no proof of the account's balance was stored within 24 "
+        f"hours after block {before.height}, and the account went on paying."
+    )
+    if is_following_feed(snapshot.connection):
+        message += " Ask the supervisor or an operator for a statement from full books."
+    raise Refused(RejectReason.NOT_FOUND, message)
 
 
 def _missing_proofs_message(snapshot: ReadSnapshot, stored_proofs: Sequence[object]) -> str:

@@ -1,12 +1,13 @@
 """Treasury page: an account's available funds, recent activity and rejected payments.
 
-It is the home page for a bank's root account, and also the overview of any other account.
+A bank's home page covers its settlement account and its root account together. The same page is the
+overview of any single account.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import date
-from functools import lru_cache, partial
+from functools import partial
 from typing import Final, NamedTuple, TypeVar
 from zoneinfo import ZoneInfo
 
@@ -15,8 +16,6 @@ from aiohttp import web
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
-from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.markers import MarkerFilter
@@ -35,7 +34,6 @@ from tallystick.services.books.database.view_models import (
     Usage,
 )
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.history.resubmissions import find_resubmission
 from tallystick.services.books.queries import (
     PaymentQuery,
     fetch_balance_curve,
@@ -47,6 +45,10 @@ from tallystick.services.books.queries import (
     list_payments,
     resolve_period,
     snapshot_as_of,
+)
+from tallystick.services.books.queries.bank_accounts import (
+    derive_root_account,
+    get_settlement_accounts,
 )
 from tallystick.services.books.queries.bank_history import BankState, load_bank_history
 from tallystick.services.books.queries.business_dates import (
@@ -62,6 +64,7 @@ from tallystick.services.books.queries.name_lookup import (
     require_readable_account,
 )
 from tallystick.services.books.queries.rejection_advice import Advice
+from tallystick.services.books.queries.resubmissions import find_resubmission
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.queries.statements import (
     build_empty_totals,
@@ -69,6 +72,7 @@ from tallystick.services.books.queries.statements import (
 )
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals
+from tallystick.services.books.treasury.queues.queries import load_funds
 from tallystick.services.books.web.formatting import Day, active_hours
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
@@ -78,6 +82,7 @@ REJECTION_GROUPS_MAX: Final = 6
 LINES_PER_GROUP_MAX: Final = 3
 SCANS_MAX: Final = 50
 """How many bounded scans may fill one list. They skip at least 40,000 markers."""
+_CUSTOMER_ACCOUNT: Final = "Customer account"
 
 T = TypeVar("T")
 
@@ -95,12 +100,15 @@ class BusinessDate(NamedTuple):
 class AssetDay:
     """An account's totals and limit usage in one asset for one day."""
 
+    account: bytes
     totals: Totals
     lowest_ms: int | None
     usage: Usage | None
     turnover: Turnover
     business_day: BusinessDate | None = None
     """What the figures cover if the asset has a calendar. Otherwise they cover the calendar day."""
+    blocked_minor: int = 0
+    """The part of the current balance that restrictions block. Hidden from customers."""
 
     @property
     def asset(self) -> Asset:
@@ -115,6 +123,18 @@ class AssetDay:
         return (
             balance_minor if self.usage is None else min(balance_minor, self.usage.headroom_minor)
         )
+
+
+@dataclass(frozen=True, slots=True)
+class AssetFunds:
+    """The funds in one asset, with a part for each account that has any."""
+
+    asset: Asset
+    parts: tuple[AssetDay, ...]
+
+    @property
+    def closing_minor(self) -> int:
+        return sum(part.totals.closing_minor for part in self.parts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,11 +159,14 @@ class TreasuryPageData:
 
     as_of: AsOf
     account: Party
+    """The account from which the bank pays, or the only one."""
+    roles: Mapping[bytes, str]
+    """What to call each account on the page."""
     is_banks_own: bool
-    assets: tuple[AssetDay, ...]
+    assets: tuple[AssetFunds, ...]
     positions: Mapping[str, Position]
     """The bank's total balance by asset; empty for a customer account."""
-    charted: Asset | None
+    charted: AssetDay | None
     curve: tuple[Point, ...]
     hours: tuple[int, int]
     """Time range of the chart: the hours with activity."""
@@ -156,27 +179,13 @@ class TreasuryPageData:
 
 
 async def show_treasury_page(page_request: PageRequest) -> web.StreamResponse:
-    """Render the treasury page for the bank's root account, or for the first account in the user's
-    token.
-    """
+    """Render the treasury page of the user's bank, or of the first account in their token."""
     viewer = page_request.viewer
     if viewer.bank is None:
         if not viewer.accounts:
             return page_request.render_page("nothing.html")
         return await _render_treasury_page(page_request, min(viewer.accounts))
-    return await _render_treasury_page(
-        page_request, _bank_root_account(page_request.pages.books.genesis, viewer.bank)
-    )
-
-
-def _bank_root_account(genesis: Genesis, bank: int | None) -> bytes:
-    """Return the bank's root account, or empty bytes if `bank` is None."""
-    return b"" if bank is None else account_id(_chain_id(genesis), ParticipantId(bank), 0)
-
-
-@lru_cache(maxsize=2)
-def _chain_id(genesis: Genesis) -> int:
-    return chain_of(genesis_hash(genesis))
+    return await _render_treasury_page(page_request, viewer.bank)
 
 
 @PAGES.add("GET /accounts/{account}")
@@ -188,77 +197,127 @@ async def show_account_page(page_request: PageRequest) -> web.StreamResponse:
 
 
 async def _render_treasury_page(
-    page_request: PageRequest, account_bytes: bytes
+    page_request: PageRequest, subject: bytes | int
 ) -> web.StreamResponse:
     day = page_request.day
     asset = page_request.query_parameter("asset").upper()
     zone = page_request.pages.zone.info
-    data = await page_request.run_query(load_treasury_data, account_bytes, asset, day, zone)
+    data = await page_request.run_query(load_treasury_data, subject, asset, day, zone)
     is_owner = not page_request.viewer.everything
+    page_path = "/" if isinstance(subject, int) else f"/accounts/{subject.hex()}"
     return page_request.render_page(
-        "treasury.html", data.as_of, screen=data, day=day, owns=is_owner
+        "treasury.html", data.as_of, screen=data, day=day, owns=is_owner, page_path=page_path
     )
 
 
 def load_treasury_data(
     latest_snapshot: ReadSnapshot,
     viewer: Viewer,
-    account_bytes: bytes,
+    subject: bytes | int,
     asset: str,
     day: Day,
     zone: ZoneInfo,
 ) -> TreasuryPageData:
-    """Load the treasury page's data for an account and day. `asset` selects the chart; if it is
-    empty or unknown, use the asset with the most payments.
+    """Load the treasury page's data for one day, and for an account or a bank's own accounts.
+
+    `asset` selects the chart; if it is empty or unknown, use the asset with the most payments.
     """
     snapshot = snapshot_as_of(latest_snapshot, day.to_ms)
-    party = _load_party(snapshot, viewer, account_bytes)
-    asset_days = _load_daily_asset_totals(latest_snapshot, viewer, account_bytes, day, zone)
-    charted_asset = _choose_charted_asset(asset_days, asset)
-    is_root_account = account_bytes == _bank_root_account(snapshot.genesis, party.participant)
-    bank_positions = (
-        list_bank_positions(snapshot, viewer, party.participant) if is_root_account else ()
-    )
-    listed_codes = {asset_day.asset.code for asset_day in asset_days}
-    customer_only_days = (
-        AssetDay(
-            build_empty_totals(position.asset), lowest_ms=None, usage=None, turnover=Turnover()
-        )
-        for position in bank_positions
-        if position.asset.code not in listed_codes and position.balance_minor
-    )
-    points: tuple[Point, ...] = ()
-    chart_day = day
-    if charted_asset is not None and charted_asset.business_day is None:
-        points = fetch_balance_curve(
-            snapshot, viewer, account_bytes, charted_asset.asset.code, day.from_ms, day.to_ms
-        )
-    elif charted_asset is not None and charted_asset.business_day is not None:
-        business_date, period = charted_asset.business_day
-        if period.begin_ms < period.end_ms:
-            chart_day = Day(business_date, period.begin_ms, period.end_ms)
-            points = fetch_period_balance_curve(
-                latest_snapshot, viewer, account_bytes, charted_asset.asset.code, period
-            )
+    roles = _name_accounts(snapshot, viewer, subject)
+    party = _load_party(snapshot, viewer, next(iter(roles)))
+    is_banks_own = roles[party.account] != _CUSTOMER_ACCOUNT
+    asset_days = [
+        asset_day
+        for account in roles
+        for asset_day in _load_daily_asset_totals(latest_snapshot, viewer, account, day, zone)
+    ]
+    positions = list_bank_positions(snapshot, viewer, party.participant) if is_banks_own else ()
+    charted = _choose_charted_asset(asset_days, asset)
+    chart_day, points = _load_curve(latest_snapshot, viewer, charted, day)
     banks = load_bank_history(latest_snapshot).banks
-    recent_query = PaymentQuery(limit=RECENT_LINES_MAX, markers=MarkerFilter.NONE)
-    all_days = sorted(
-        (*asset_days, *customer_only_days), key=lambda asset_day: asset_day.asset.code
-    )
-    recent_lines, _ = _fill_page(partial(history, snapshot, viewer, account_bytes), recent_query)
     return TreasuryPageData(
         as_of=latest_snapshot.as_of,
         account=party,
-        is_banks_own=is_root_account,
-        assets=tuple(all_days),
-        positions={position.asset.code: position for position in bank_positions},
-        charted=None if charted_asset is None else charted_asset.asset,
+        roles=roles,
+        is_banks_own=is_banks_own,
+        assets=_group_by_asset(party.account, asset_days, positions),
+        positions={position.asset.code: position for position in positions},
+        charted=charted,
         curve=points,
         hours=active_hours((point.time_ms for point in points[1:-1]), chart_day),
-        lines=tuple(recent_lines[:RECENT_LINES_MAX]),
-        rejected=_load_rejection_groups(snapshot, viewer, party, day.from_ms - DAY_MS),
-        queues=load_queue_totals(snapshot, viewer, party.participant) if is_root_account else (),
+        lines=_load_recent_lines(snapshot, viewer, roles, is_summary=isinstance(subject, int)),
+        rejected=_load_rejection_groups(snapshot, viewer, roles, day.from_ms - DAY_MS),
+        queues=load_queue_totals(snapshot, viewer, party.participant) if is_banks_own else (),
         bank=None if party.participant is None else banks.get(party.participant),
+    )
+
+
+def _name_accounts(
+    snapshot: ReadSnapshot, viewer: Viewer, subject: bytes | int
+) -> dict[bytes, str]:
+    """Return the page's accounts with their roles. A bank's settlement account comes first."""
+    bank = (
+        subject if isinstance(subject, int) else _load_party(snapshot, viewer, subject).participant
+    )
+    root = derive_root_account(snapshot.genesis, bank or 0)
+    settlement_account = get_settlement_accounts(snapshot).get(bank or 0, root)
+    roles = {root: "Bank’s own account"}
+    if settlement_account != root:
+        roles = {settlement_account: "Settlement account", root: "Root account"}
+    return roles if isinstance(subject, int) else {subject: roles.get(subject, _CUSTOMER_ACCOUNT)}
+
+
+def _group_by_asset(
+    main_account: bytes, asset_days: Sequence[AssetDay], positions: Sequence[Position]
+) -> tuple[AssetFunds, ...]:
+    """Return the funds in each asset, including those that only the bank's customers hold."""
+    parts_by_asset: dict[Asset, list[AssetDay]] = {}
+    for asset_day in asset_days:
+        parts_by_asset.setdefault(asset_day.asset, []).append(asset_day)
+    for position in positions:
+        if position.balance_minor and position.asset not in parts_by_asset:
+            totals = build_empty_totals(position.asset)
+            parts_by_asset[position.asset] = [
+                AssetDay(main_account, totals, None, None, Turnover())
+            ]
+    assets = sorted(parts_by_asset, key=lambda asset: asset.code)
+    return tuple(AssetFunds(asset, tuple(parts_by_asset[asset])) for asset in assets)
+
+
+def _load_curve(
+    latest_snapshot: ReadSnapshot, viewer: Viewer, charted: AssetDay | None, day: Day
+) -> tuple[Day, tuple[Point, ...]]:
+    """Return the day or business date that the chart covers, and the balances during it."""
+    if charted is None:
+        return day, ()
+    account, code = charted.account, charted.asset.code
+    if charted.business_day is None:
+        snapshot = snapshot_as_of(latest_snapshot, day.to_ms)
+        return day, fetch_balance_curve(snapshot, viewer, account, code, day.from_ms, day.to_ms)
+    business_date, period = charted.business_day
+    if period.begin_ms >= period.end_ms:
+        return day, ()
+    points = fetch_period_balance_curve(latest_snapshot, viewer, account, code, period)
+    return Day(business_date, period.begin_ms, period.end_ms), points
+
+
+def _load_recent_lines(
+    snapshot: ReadSnapshot, viewer: Viewer, accounts: Iterable[bytes], *, is_summary: bool
+) -> tuple[Line, ...]:
+    """Return the newest entries. In a summary, a payment that has left the queue has only one."""
+    query = PaymentQuery(limit=RECENT_LINES_MAX, markers=MarkerFilter.NONE)
+    lines = [
+        line
+        for account in accounts
+        for line in _fill_page(partial(history, snapshot, viewer, account), query)[0]
+    ]
+    lines.sort(key=lambda line: line.place, reverse=True)
+
+    def has_left_queue(line: Line) -> bool:
+        return line.status is Status.QUEUED and bool(line.hold_outcome and line.hold_outcome.ended)
+
+    return tuple(
+        line for line in lines[:RECENT_LINES_MAX] if not (is_summary and has_left_queue(line))
     )
 
 
@@ -307,10 +366,18 @@ def _load_daily_asset_totals(
             or (not snapshot.is_past and _has_ever_sent_funds(snapshot, account_number, code))
         ):
             lowest_ms = _lowest_balance_time_ms(latest_snapshot, viewer, totals)
-            asset_days.append(
-                AssetDay(totals, lowest_ms, usage_by_asset.get(code), day_turnover, business_day)
-            )
+            usage = usage_by_asset.get(code)
+            figures = totals, lowest_ms, usage, day_turnover, business_day
+            blocked_minor = _load_blocked_minor(snapshot, viewer, account_bytes, code)
+            asset_days.append(AssetDay(account_bytes, *figures, blocked_minor))
     return tuple(asset_days)
+
+
+def _load_blocked_minor(snapshot: ReadSnapshot, viewer: Viewer, account: bytes, code: str) -> int:
+    if viewer.is_customer or snapshot.is_past:
+        return 0
+    funds = load_funds(snapshot, code, [account])[account]
+    return min(funds.blocked_minor, funds.balance_minor)
 
 
 def _has_ever_sent_funds(snapshot: ReadSnapshot, account: int, code: str) -> bool:
@@ -328,13 +395,10 @@ def _load_party(snapshot: ReadSnapshot, viewer: Viewer, account_bytes: bytes) ->
     return parties_by_number(snapshot, [number])[number]
 
 
-def _choose_charted_asset(days: tuple[AssetDay, ...], asset: str) -> AssetDay | None:
-    """Return the asset to chart: the requested one, or else the one with the day's most
-    payments.
-    """
+def _choose_charted_asset(days: Sequence[AssetDay], asset: str) -> AssetDay | None:
+    """Return the account and asset with the day's most payments, in the requested asset if any."""
     requested = [asset_day for asset_day in days if asset_day.asset.code == asset]
-    busiest = max(days, key=lambda asset_day: asset_day.totals.payments, default=None)
-    return requested[0] if requested else busiest
+    return max(requested or days, key=lambda asset_day: asset_day.totals.payments, default=None)
 
 
 def _lowest_balance_time_ms(snapshot: ReadSnapshot, viewer: Viewer, totals: Totals) -> int | None:
@@ -344,28 +408,38 @@ def _lowest_balance_time_ms(snapshot: ReadSnapshot, viewer: Viewer, totals: Tota
     return get_payment(snapshot, viewer, totals.lowest_at).time_ms
 
 
-def _load_rejection_groups(
-    snapshot: ReadSnapshot, viewer: Viewer, payer: Party, since_ms: int
-) -> tuple[RejectionGroup, ...]:
-    """Return the account's rejected and expired payments since `since_ms`, grouped by reason,
-    newest first. They include those that the ISO 20022 gateway rejected.
+def _iter_failures(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: bytes, since_ms: int
+) -> Iterator[tuple[Line | IndexedPayment, bool]]:
+    """Yield an account's rejected and expired payments, each with whether its search stopped early.
+    They include those that the ISO 20022 gateway rejected.
     """
-    read_history = partial(history, snapshot, viewer, payer.account)
-    pages: list[tuple[Sequence[Line | IndexedPayment], bool]] = []
     for status in (Status.REJECTED, Status.EXPIRED):
         query = PaymentQuery(status=status, from_ms=since_ms, markers=MarkerFilter.NONE)
-        lines, has_more = _fill_page(read_history, query)
-        pages.append((lines, has_more))
+        lines, has_more = _fill_page(partial(history, snapshot, viewer, payer), query)
+        yield from ((line, has_more) for line in lines)
     if viewer.staff_bank is not None:
         query = PaymentQuery(
-            other=payer.account,
+            other=payer,
             reason=RejectReason.SAME_ACCOUNT,
             from_ms=since_ms,
             markers=MarkerFilter.REJECTIONS,
         )
         self_transfers, has_more = _fill_page(partial(list_payments, snapshot, viewer), query)
-        pages.append(([entry for entry in self_transfers if entry.is_marker], has_more))
-    failures = [(entry, has_more) for entries, has_more in pages for entry in entries]
+        yield from ((entry, has_more) for entry in self_transfers if entry.is_marker)
+
+
+def _get_payer(entry: Line | IndexedPayment) -> bytes:
+    return entry.account if isinstance(entry, Line) else entry.payer.account
+
+
+def _load_rejection_groups(
+    snapshot: ReadSnapshot, viewer: Viewer, payers: Iterable[bytes], since_ms: int
+) -> tuple[RejectionGroup, ...]:
+    """Return these accounts' failed payments since `since_ms`, grouped by reason, newest first."""
+    failures = [
+        failure for payer in payers for failure in _iter_failures(snapshot, viewer, payer, since_ms)
+    ]
     failures.sort(key=lambda failure: failure[0].place, reverse=True)
     entries_by_cause: dict[
         tuple[RejectReason | str | None, EntryStatus], list[Line | IndexedPayment]
@@ -384,7 +458,7 @@ def _load_rejection_groups(
             status=entries[0].status,
             advice=advice_for_entry(entries[0]),
             shown=tuple(
-                (entry, find_resubmission(snapshot, viewer, payer.account, entry))
+                (entry, find_resubmission(snapshot, viewer, _get_payer(entry), entry))
                 for entry in entries[:LINES_PER_GROUP_MAX]
             ),
             more=max(0, len(entries) - LINES_PER_GROUP_MAX),

@@ -16,6 +16,7 @@ from tallystick.network.wire.reason_codes import BY_CODE
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.queries import PaymentQuery
+from tallystick.services.books.queries.filters import ListView
 from tallystick.services.books.web.formatting import Zone
 
 PAGE_SIZE: Final = 50
@@ -23,9 +24,11 @@ STATES: Final = {
     "settled": Status.SETTLED,
     "rejected": Status.REJECTED,
     "expired": Status.EXPIRED,
+    "queued": Status.QUEUED,
+    "held": Status.HELD,
 }
 _FILTERS: Final = ("state", "reason", "asset", "bank", "from", "to")
-_NON_FILTER_PARAMS: Final = ("before", "after", "period", "day")
+_NON_FILTER_PARAMS: Final = ("before", "after", "period", "day", "view")
 """Accepted query parameters that are not filters."""
 
 
@@ -41,6 +44,17 @@ class Filters:
     """Asset codes to offer, including assets added after genesis."""
     banks: Banks
 
+    @property
+    def view_field(self) -> dict[str, str]:
+        """The query parameter that selects the list's view, unless that is the default."""
+        is_default = self.query.view in (ListView.ALL, ListView.PAYMENTS)
+        return {} if is_default else {"view": self.query.view.value}
+
+    @property
+    def fields(self) -> dict[str, str]:
+        """The query parameters that select the same list."""
+        return self.view_field | self.values
+
     def text(self, name: str) -> str:
         """Return the text of the filter `name`, or "" if it is not set."""
         return self.values.get(name, "")
@@ -53,8 +67,20 @@ class Filters:
         `place` is the paging cursor: the page starts after that ledger position.
         """
         cursor_param = "before" if newest_first else "after"
-        fields = self.values | ({} if place is None else {cursor_param: str(place)})
+        fields = self.fields | ({} if place is None else {cursor_param: str(place)})
         return f"{path}?{urlencode(fields)}" if fields else path
+
+
+def parse_payment_list_filters(
+    query: Mapping[str, str], banks: Banks, zone: Zone, assets: Sequence[str]
+) -> Filters:
+    """Parse the filters and the view of the list of payments."""
+    filters = parse_list_filters(query, banks, zone, assets, MarkerFilter.REJECTIONS)
+    name = query.get("view", "").strip() or ListView.PAYMENTS.value
+    views = {view.value: view for view in ListView if view is not ListView.ALL}
+    errors = filters.errors if name in views else (*filters.errors, f"Unknown view {name!r}.")
+    payment_query = replace(filters.query, view=views.get(name, ListView.PAYMENTS))
+    return replace(filters, query=payment_query, errors=errors)
 
 
 def parse_list_filters(

@@ -4,7 +4,7 @@ errors to error pages.
 Pages are declared with `page_table`.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 from urllib.parse import urlencode
@@ -26,7 +26,7 @@ from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import snapshot_as_of
-from tallystick.services.books.queries.payee_names import with_payee_names
+from tallystick.services.books.queries.payee_names import load_account_names, with_payee_names
 from tallystick.services.books.web.formatting import Day, Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import OidcSignIn
@@ -65,6 +65,7 @@ class WebDependencies:
 WEB_DEPENDENCIES: Final[web.AppKey[WebDependencies]] = web.AppKey(
     "shared_by_pages", WebDependencies
 )
+_ACCOUNT_NAMES: Final[web.RequestKey[dict[bytes, str]]] = web.RequestKey("account_names", dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,6 +184,11 @@ class PageRequest:
         """Return the uncleared sanctions hits on a pending payment that the user may see."""
         return await self.run_query(self.pages.list_payment_hits, digest, self.identity.compliance)
 
+    async def load_account_names(self, accounts: Iterable[bytes]) -> None:
+        """Add these accounts' names to `account_names`, which every template can read."""
+        names = await self.run_query(load_account_names, tuple(accounts))
+        self.request.setdefault(_ACCOUNT_NAMES, {}).update(names)
+
     def render_page(
         self, template: str, as_of: AsOf | None = None, status: int = 200, **values: object
     ) -> web.Response:
@@ -192,6 +198,7 @@ class PageRequest:
         values |= {"today": self.today.date, "is_today": is_today} | (
             {} if is_today else {"poll": None}
         )
+        values["account_names"] = self.request.get(_ACCOUNT_NAMES, {})
         return self.pages.renderer.render_page(
             self.request, template, self.now_ms, self.identity, as_of, status, **values
         )

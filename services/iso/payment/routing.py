@@ -20,9 +20,9 @@ from tallystick.network.iso20022.values import (
     Return,
     Underlying,
 )
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
-from tallystick.network.wire.ids import AccountId, ParticipantId
+from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.books.queries.name_lookup import bank_name, load_parties_by_account
 from tallystick.services.iso.messages.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.messages.data_subjects import bank_identifier, normalize_account
@@ -57,6 +57,8 @@ class DirectoryMatch(NamedTuple):
     bank: int
     agent: Agent
     """Identifies that bank in messages."""
+    is_own_customer: bool = False
+    """Whether the account is at the gateway's bank, and is not its root or settlement account."""
 
 
 Directory = Mapping[str, DirectoryMatch]
@@ -97,9 +99,6 @@ class DirectoryRouter:
         self._now_ms = now_ms
         self._own_agent = own_agent
         self._bank_codes = BankCodes(bank_codes or {})
-        self._root_account = account_id(
-            chain_of(genesis_hash(books.genesis)), ParticipantId(bank), 0
-        )
 
     async def resolve_routes(self, messages: Sequence[Message]) -> list[Route | Verdict]:
         """Return each payment's route, or the status that explains why it has none."""
@@ -120,13 +119,10 @@ class DirectoryRouter:
                     self._resolve_return_route, message.content, bank
                 )
             debtor = _find_first_match(directory, self._debtor_identifiers(message))
-            if isinstance(route, Route) and debtor is not None and self._is_customer(debtor):
+            if isinstance(route, Route) and debtor is not None and debtor.is_own_customer:
                 route = replace(route, customer=debtor.account)
             routes.append(route)
         return routes
-
-    def _is_customer(self, entry: DirectoryMatch) -> bool:
-        return entry.bank == self._bank and entry.account != self._root_account
 
     def _debtor_identifiers(self, message: Message) -> list[str]:
         """Return the directory's identifiers for the account of the ordering customer."""
@@ -224,9 +220,13 @@ class DirectoryRouter:
         accounts = {payee.account for payee in payees.values()}
         parties = load_parties_by_account(snapshot, accounts) if accounts else {}
         banks = {account: party.participant for account, party in parties.items()}
+        own_accounts = list_pooled_accounts(snapshot, self._bank)
         return {
             mark: DirectoryMatch(
-                payee.account, bank, _build_agent(payee.bic, bank_name(snapshot, bank))
+                payee.account,
+                bank,
+                _build_agent(payee.bic, bank_name(snapshot, bank)),
+                is_own_customer=bank == self._bank and payee.account not in own_accounts,
             )
             for mark, payee in payees.items()
             if (bank := banks.get(payee.account)) is not None

@@ -11,14 +11,17 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.iso20022.values import Account, Agent, Party
 from tallystick.services.books.database.payment_messages import (
+    MessageKey,
     MessageMatch,
     MessageParty,
+    MessageProgress,
     PaymentKey,
     PaymentMessage,
 )
 from tallystick.services.iso.messages.data_subjects import bank_identifier
 from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.iso.reports.message_lookup import StoredMessages, instructed_amount
+from tallystick.services.iso.reports.message_progress import read_message_progress
 from tallystick.services.iso.reports.report_entries import ReportedPayment
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import decode_key
@@ -61,6 +64,15 @@ class GatewayMessages:
         }
         own_rejections = [key for key in rejections if key.payer == gateway.account]
         return summaries | _read_rejected_messages(connection, vault, own_rejections)
+
+    def read_progress(
+        self, connection: Connection, bank: int, payments: Collection[MessageKey]
+    ) -> Mapping[MessageKey, MessageProgress]:
+        """Return the progress of those payments that have a stored message."""
+        gateway = owner(connection)
+        if gateway is None or gateway.bank != bank:
+            return {}
+        return read_message_progress(connection, bank, gateway.account, payments)
 
     def search(
         self, connection: Connection, vault: Vault, bank: int, text: str

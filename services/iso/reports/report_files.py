@@ -21,6 +21,7 @@ from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.report_entries import NoReportData
 from tallystick.services.iso.reports.report_requests import KINDS
+from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.personal_data.vault import open_vault
 
 
@@ -39,15 +40,14 @@ async def write_reports(
     config = load_config(source)
     books = open_books_reader(config, source)
     vault = open_vault(config, source)
-    database, genesis = books.database, books.genesis
+    database = books.database
     try:
         holder, bank = await books.run_query(_resolve_account_and_bank, account)
         name = (await books.load_banks()).name_of(bank)
         writer = RespondingBank(bic or None, None, None, name)
-        chain = chain_of(genesis_hash(genesis))
-        root_account = account_id(chain, ParticipantId(bank), 0)
+        paying_account = await books.run_query(_find_paying_account, bank)
         data_source = (
-            StoredMessages(vault, bank, root_account, bic)
+            StoredMessages(vault, bank, paying_account, bic)
             if vault.keys.exists()
             else NoReportData()
         )
@@ -72,3 +72,11 @@ def _resolve_account_and_bank(snapshot: ReadSnapshot, identifier: str) -> tuple[
             RejectReason.NOT_FOUND, f"Account {identifier} was not found in the books database."
         )
     return account, bank
+
+
+def _find_paying_account(snapshot: ReadSnapshot, bank: int) -> bytes:
+    """Return the account from which the bank's gateway pays, or would pay by default."""
+    gateway = owner(snapshot.connection)
+    if gateway is not None and gateway.bank == bank:
+        return gateway.account
+    return account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(bank), 0)

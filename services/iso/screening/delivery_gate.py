@@ -93,6 +93,7 @@ class DeliveryGate:
             if not all(results.get(message.row.root) for message in messages):
                 return False
             delete_requests(connection, [message.request_key for message in messages])
+            interbank_store.mark_screened(connection, [message.row.key for message in messages])
         return True
 
     def _read_results(

@@ -12,6 +12,7 @@ from msgspec import msgpack
 from sqlalchemy import Connection, delete, insert, select, update
 from sqlalchemy import Row as SqlRow
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.codec import Codec
@@ -287,9 +288,14 @@ def mark_ready(connection: Connection, keys: Sequence[Key]) -> None:
     _update_rows(connection, keys, state=int(State.READY))
 
 
+def mark_screened(connection: Connection, keys: Sequence[Key]) -> None:
+    """Record that these received messages are clear under the lists in force."""
+    _update_rows(connection, keys, screened_ms=unix_ms())
+
+
 def mark_delivered(connection: Connection, keys: Sequence[Key]) -> None:
     """Record that these messages have been delivered to the bank's payment hub."""
-    _update_rows(connection, keys, state=int(State.ENDED), until_ms=None)
+    _update_rows(connection, keys, state=int(State.ENDED), until_ms=None, delivered_ms=unix_ms())
 
 
 def mark_disputed(connection: Connection, keys: Sequence[Key]) -> None:

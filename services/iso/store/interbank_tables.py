@@ -21,6 +21,8 @@ PASSED: Final = Table(
     Column("until_ms", NUMBER),
     Column("state", SmallInteger, nullable=False),
     *token_columns(),
+    Column("screened_ms", NUMBER),
+    Column("delivered_ms", NUMBER),
 )
 """Messages that were sent to or received from other gateways.
 
@@ -29,6 +31,8 @@ PASSED: Final = Table(
 - `people`: the ids of the data subjects, 16 bytes each.
 - `word`: the receiver's signed acknowledgement.
 - `until_ms`: the payment's deadline, or NULL once the message is no longer pending.
+- `screened_ms`, `delivered_ms`: when a received message was found clear, and when the bank's
+  payment hub was given it.
 """
 for _name in SearchTokens._fields:
     Index(f"passed_messages_{_name}", PASSED.c[_name])

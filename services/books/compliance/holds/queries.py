@@ -38,6 +38,7 @@ from tallystick.services.books.queries.index_ranges import (
     payment_index_range,
 )
 from tallystick.services.books.queries.name_lookup import lookup_account_number, parties_by_number
+from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.reserved_funds import review_case_condition
 from tallystick.services.books.queries.row_mapping import build_payments
 
@@ -128,7 +129,7 @@ def _build_review_cases(
     positions = {row.position for row in rows} | {row.ended for row in rows if row.ended}
     legs = load_legs_at(snapshot, viewer, positions)
     payments = {position: position_legs[0] for position, position_legs in legs.items()}
-    decisions = _load_review_decisions(snapshot, rows)
+    decisions = load_review_decisions(snapshot, viewer, rows)
     is_reviewer = with_activity and not viewer.is_customer
     open_holds = [row for row in rows if row.ended is None or row.ended > end_position]
     activity = summarize_activity_since_holds(snapshot, open_holds) if is_reviewer else {}
@@ -200,10 +201,10 @@ def load_legs_at(
     return legs
 
 
-def _load_review_decisions(
-    snapshot: ReadSnapshot, rows: Sequence[Any]
+def load_review_decisions(
+    snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any]
 ) -> Mapping[bytes, tuple[ReviewDecision, ...]]:
-    """Return the reviewers' decisions on each of these held payments, keyed by digest."""
+    """Return the reviewers' decisions on each of these rows of `waits`, keyed by digest."""
     positions = {
         decision_position
         for row in rows
@@ -224,7 +225,7 @@ def _load_review_decisions(
         select(blocks.height, blocks.time_ms).where(blocks.height.in_(sorted(heights)))
     )
     block_times = {row.height: row.time_ms for row in block_rows}
-    parties = parties_by_number(snapshot, set(reviewers.values()))
+    parties = attach_payee_names(snapshot, viewer, parties_by_number(snapshot, reviewers.values()))
     return {
         row.digest: tuple(
             ReviewDecision(

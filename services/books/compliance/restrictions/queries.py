@@ -28,6 +28,7 @@ from tallystick.services.books.queries.name_lookup import (
     load_parties_by_account,
     require_readable_account,
 )
+from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.versions import (
     ControlQuery,
     fetch_versions_page,
@@ -138,6 +139,7 @@ def _build_restrictions(
     parties = load_parties_by_account(
         snapshot, (account for row in rows for account in (row.actor, row.creditor))
     )
+    parties = attach_payee_names(snapshot, viewer, parties)
     assets = load_assets_by_code(snapshot, (row.asset for row in rows))
     restrictions = []
     for row in rows:

@@ -175,6 +175,7 @@ async def _render_request_page(
             verified_request = parsed_request
         except Refused as error:
             error_message = error.detail
+    await page_request.load_account_names(known.account for known in accounts)
     return page_request.render_page(
         "asked.html",
         as_of,

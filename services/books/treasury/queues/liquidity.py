@@ -42,7 +42,7 @@ from tallystick.services.books.treasury.queues.queries import (
     Funds,
     list_queued_assets,
     load_funds,
-    load_queue_rows,
+    load_unpaused_rows,
     require_asset,
     require_readable_bank,
 )
@@ -164,8 +164,10 @@ def get_bank_liquidity(
             RejectReason.BAD_REQUEST, f"{day} is after the current business date, {today}."
         )
     period = get_business_period(snapshot, asset, day, zone)
-    bank_rows = load_queue_rows(snapshot, asset, bank) if day == today else ()
-    rows = load_queue_rows(snapshot, asset) if bank_rows and snapshot.shard is None else bank_rows
+    bank_rows = load_unpaused_rows(snapshot, asset, bank) if day == today else ()
+    rows = (
+        load_unpaused_rows(snapshot, asset) if bank_rows and snapshot.shard is None else bank_rows
+    )
     chain = chain_of(genesis_hash(snapshot.genesis))
     root_account = account_id(chain, ParticipantId(bank), 0)
     holder = get_bank_role_holders(snapshot, viewer, bank).get(SETTLEMENT_ACCOUNT)
@@ -205,7 +207,9 @@ def list_gridlocks(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[Gridlock, ..
 def _compute_gridlock(snapshot: ReadSnapshot, asset: str) -> Gridlock:
     """Simulate a netting pass, and report what the accounts that remain stuck are short of."""
     due_rows = [
-        row for row in load_queue_rows(snapshot, asset) if row.earliest_ms <= snapshot.as_of.time_ms
+        row
+        for row in load_unpaused_rows(snapshot, asset)
+        if row.earliest_ms <= snapshot.as_of.time_ms
     ]
     funds = load_funds(snapshot, asset, {row.payer for row in due_rows})
     spendable_minor = Counter(

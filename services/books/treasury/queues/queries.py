@@ -4,7 +4,7 @@ A queue is visible only to its bank and to the supervisor. The tables have only 
 so these queries do not support point-in-time snapshots.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import reduce
@@ -29,6 +29,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.view_models import Asset, Party
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.projection.pauses import load_pauses
 from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.message_details import payment_key, read_messages
 from tallystick.services.books.queries.name_lookup import (
@@ -46,6 +47,7 @@ class WaitingFor(StrEnum):
 
     EARLIEST_TIME = "earliest_time"
     RESTRICTION = "restriction"
+    """The account is restricted, or screening has paused the payment."""
     EARLIER_PAYMENT = "earlier_payment"
     """An urgent or high payment of the same account is ahead of it."""
     FUNDS = "funds"
@@ -86,6 +88,7 @@ class QueuedPayment:
     settle_by_ms: int
     waiting_for: WaitingFor
     reference: str | None
+    is_paused: bool = False
     message: PaymentMessage | None = None
     """Set only by `attach_queued_payment_messages`."""
 
@@ -137,6 +140,21 @@ def load_queue_rows(snapshot: ReadSnapshot, asset: str, bank: int | None = None)
         .where(queued.c.asset == asset, true() if bank is None else queued.c.bank == bank)
         .order_by(queued.c.bank, queued.c.priority.desc(), queued.c.turn)
     ).all()
+
+
+def find_paused_digests(snapshot: ReadSnapshot, rows: Sequence[Any]) -> set[bytes]:
+    """Return those rows of a queue that screening has paused. The ledger passes over them."""
+    targets = load_pauses(
+        snapshot.connection, snapshot.tables, (row.payer + row.id for row in rows)
+    )
+    return {row.digest for row in rows if row.payer + row.id in targets}
+
+
+def load_unpaused_rows(snapshot: ReadSnapshot, asset: str, bank: int | None = None) -> list[Any]:
+    """Return the rows of `load_queue_rows` that funds can release."""
+    rows = load_queue_rows(snapshot, asset, bank)
+    paused_digests = find_paused_digests(snapshot, rows)
+    return [row for row in rows if row.digest not in paused_digests]
 
 
 def load_funds(
@@ -203,19 +221,10 @@ def get_bank_queue(
         if reference_keys and snapshot.vault
         else {}
     )
+    paused_digests = find_paused_digests(snapshot, rows)
+    causes = _iter_wait_causes(rows, funds, paused_digests, snapshot.as_of.time_ms)
     payments = []
-    blocked_payers: set[bytes] = set()
-    for number, row in enumerate(rows, start=1):
-        if row.earliest_ms > snapshot.as_of.time_ms:
-            waiting_for = WaitingFor.EARLIEST_TIME
-        elif funds[row.payer].is_stopped:
-            waiting_for = WaitingFor.RESTRICTION
-        elif row.payer in blocked_payers:
-            waiting_for = WaitingFor.EARLIER_PAYMENT
-        else:
-            waiting_for = WaitingFor.FUNDS
-            if row.priority:
-                blocked_payers.add(row.payer)
+    for number, (row, waiting_for) in enumerate(zip(rows, causes, strict=True), start=1):
         payments.append(
             QueuedPayment(
                 number=number,
@@ -232,9 +241,29 @@ def get_bank_queue(
                 settle_by_ms=row.settle_by_ms,
                 waiting_for=waiting_for,
                 reference=references.get((row.payer, row.id)),
+                is_paused=row.digest in paused_digests,
             )
         )
     return tuple(payments)
+
+
+def _iter_wait_causes(
+    rows: Sequence[Any], funds: Mapping[bytes, Funds], paused: Collection[bytes], time_ms: int
+) -> Iterator[WaitingFor]:
+    blocked_payers: set[bytes] = set()
+    for row in rows:
+        if row.digest in paused:
+            yield WaitingFor.RESTRICTION
+        elif row.earliest_ms > time_ms:
+            yield WaitingFor.EARLIEST_TIME
+        elif funds[row.payer].is_stopped:
+            yield WaitingFor.RESTRICTION
+        elif row.payer in blocked_payers:
+            yield WaitingFor.EARLIER_PAYMENT
+        else:
+            yield WaitingFor.FUNDS
+            if row.priority:
+                blocked_payers.add(row.payer)
 
 
 def attach_queued_payment_messages(

@@ -120,7 +120,7 @@ async def test_unauthorized_or_unavailable_statement_is_refused(
     )
 
 
-async def test_proof_gap_over_24_hours_is_reported(database: Database) -> None:
+async def test_proof_gap_during_which_the_account_paid_is_reported(database: Database) -> None:
     books, account = await make_books_with_proofs(database), get_fixture().account
 
     def delete_proofs(connection: Connection) -> None:

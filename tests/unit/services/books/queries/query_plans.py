@@ -10,7 +10,17 @@ from sqlalchemy import Connection, event, text
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario
 
-LARGE_TABLES = ("payments", "entries", "blocks", "records", "accounts", "references", "tiers")
+LARGE_TABLES = (
+    "payments",
+    "entries",
+    "blocks",
+    "records",
+    "accounts",
+    "references",
+    "tiers",
+    "waits",
+    "attestations",
+)
 """Tables that grow with every payment, block or customer."""
 SCENARIO: EverydayScenario = build_everyday_scenario()
 

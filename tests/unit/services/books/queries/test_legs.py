@@ -33,9 +33,10 @@ from tallystick.services.books.index.block_store.receipts import build_receipt_a
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.queries import PaymentQuery
+from tallystick.services.books.queries.current_payments import find_reversals
 from tallystick.services.books.queries.limit_findings import describe_limit_finding
 from tallystick.services.books.queries.name_lookup import lookup_account_number
-from tallystick.services.books.queries.payment_refs import list_refunds
+from tallystick.services.books.queries.payments import get_payment_legs
 from tallystick.services.books.queries.pending import PendingQuery, list_pending_payments
 from tallystick.services.books.queries.turnover import compute_turnover
 from tallystick.services.books.queries.versions import ControlQuery
@@ -189,8 +190,9 @@ def test_cache_and_relay_return_same_entries(ask, populated_books, scenario):
 
 
 def test_refund_is_attributed_to_one_payment_leg(ask, scenario):
-    refunds = [ask(list_refunds, scenario.places["split"], leg) for leg in (0, 1, 2, None)]
-    assert refunds == [(), (), (scenario.places["refund"],), (scenario.places["refund"],)]
+    place = scenario.places["split"]
+    legs = ask(get_payment_legs, Viewer("supervisor", everything=True), place)
+    assert ask(find_reversals, legs) == {(place, 2): [(scenario.places["refund"], 2_00, False)]}
 
 
 def test_fraud_service_reads_every_leg_once_and_skips_seizures(ask, scenario):

@@ -15,7 +15,10 @@ from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.history.timeline import load_timeline
 from tallystick.services.books.queries import PaymentQuery
+from tallystick.services.books.queries.current_payments import list_current_payments
+from tallystick.services.books.queries.filters import ListView
 from tests.books.ledgers import (
     ALDER,
     BIRCH,
@@ -58,6 +61,17 @@ PAGE_QUERIES = {
 """Every kind of page query."""
 
 
+def generate_page_cases(
+    viewer: Viewer,
+) -> Iterator[tuple[str, Callable[..., Any], tuple[Any, ...]]]:
+    for view in (ListView.PAYMENTS, ListView.ADMINISTRATIVE, ListView.ATTESTATIONS):
+        for status in (None, Status.QUEUED):
+            query = PaymentQuery(view=view, status=status, markers=MarkerFilter.REJECTIONS)
+            yield f"{view} view for {viewer.name}: {status}", list_current_payments, (viewer, query)
+    place = LedgerPosition(*SCENARIO.places["SETTLED"])
+    yield f"timeline for {viewer.name}", load_timeline, (viewer, place, START_MS, True)
+
+
 def generate_query_cases() -> Iterator[tuple[str, Callable[..., Any], tuple[Any, ...]]]:
     """Yield (name, function, arguments) for every query."""
     until_ms = START_MS + 2 * DAY_MS
@@ -67,6 +81,7 @@ def generate_query_cases() -> Iterator[tuple[str, Callable[..., Any], tuple[Any,
             yield f"payments for {viewer_name}: {name}", queries.list_payments, (viewer, query)
             yield f"entries for {viewer_name}: {name}", queries.list_entries, (viewer, query)
             yield f"history for {viewer_name}: {name}", queries.history, (viewer, ALICE, query)
+        yield from generate_page_cases(viewer)
         yield f"balances for {viewer_name}", queries.read_balances, (viewer, ALICE)
         yield f"balances then for {viewer_name}", queries.read_balances, (viewer, ALICE, 7)
         yield f"statement for {viewer_name}", queries.fetch_statement_totals, (viewer, ALICE, 2, 9)

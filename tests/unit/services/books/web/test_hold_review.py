@@ -77,13 +77,12 @@ def test_released_payment_is_not_shown_as_held(
 ) -> None:
     """A user who reads that nothing has been paid yet would pay again."""
     released, held = (scenario.began[name] for name in ("released", "waits"))
-    page = officer.open(f"/search?q={released.id.hex()}")
-    assert ("Settled" in page.text, "Previously held" in page.text) == (True, True)
-    assert "Held for review" not in page.text
-    hold_link, release_link = sorted(
-        page.links("/payments/"), key=lambda link: int(link.split("/")[2].split("-")[0])
-    )
+    release_link = officer.open(f"/search?q={released.id.hex()}").headers["location"]
+    hold_link = f"/payments/{released.height}-{released.index}"
+    page = officer.open(release_link)
+    assert (hold_link in page.links("/payments/"), "Waiting for" in page.text) == (True, False)
     hold_page = officer.open(hold_link)
+    assert "Previously held Settled" in hold_page.text
     assert "has not been paid yet" not in hold_page.text
     assert release_link in hold_page.links("/payments/")
     account_text = officer.open(f"/accounts/{scenario.alice.account.hex()}").text

@@ -15,7 +15,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import IndexedPayment, Line
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import get_payment
+from tallystick.services.books.queries.payments import get_payment
 from tallystick.wallet.core.retry_ids import iter_retry_ids
 
 _FAILED_STATUSES = (Status.REJECTED, Status.EXPIRED)
