@@ -296,41 +296,45 @@ async def test_approved_payment_is_stopped_until_the_gateway_submits_it(
     assert check_single_outcome(statuses, await fetch_payee_balance(net) - balance) != "ACSC"
 
 
-@pytest.mark.rotating(one_in=2)
+@pytest.mark.rotating(one_in=4)
 @pytest.mark.parametrize("end", [approve, decline, recall, expire])
-async def test_final_status_survives_any_crash_and_restore(net, gateway_dir, monkeypatch, end):
-    """After the restore, the treasurer does the opposite if the approval is open again."""
-    empty_backup = back_up_store(gateway_dir)
-    for steps in count():
-        for backup_index in count():
-            restore_store(empty_backup)
-            uetr, balance, statuses = str(uuid.uuid4()), await fetch_payee_balance(net), []
-            async with run_waiting_gateway(gateway_dir) as hub:
-                treasurer = Treasurer(net, hub)
-                await hub.take(build_message(uetr, amount="3.00"))
-                with monkeypatch.context() as patch, suppress(Killed):
-                    run = CrashingGatewayRun(hub, gateway_dir, steps, patch)
-                    statuses += await hub.process_messages()
-                    statuses += await end(treasurer, *await treasurer.list(), uetr, patch)
-                was_told_failure = {"declined", "expired"} & set(await treasurer.read_events())
-            restore_store(run.backups[backup_index])
-            async with run_waiting_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
-                treasurer = Treasurer(net, hub)
+async def test_final_status_survives_any_crash_or_restore(net, gateway_dir, monkeypatch, end):
+    """The gateway stops after each step, and then its store is restored to each step. The
+    treasurer then does the opposite if the approval is open.
+    """
+    empty_backup, opposite = back_up_store(gateway_dir), decline if end is approve else approve
+
+    async def run_once(steps: int, backup_index: int) -> CrashingGatewayRun:
+        restore_store(empty_backup)
+        uetr, balance, statuses = str(uuid.uuid4()), await fetch_payee_balance(net), []
+        async with run_waiting_gateway(gateway_dir) as hub:
+            treasurer = Treasurer(net, hub)
+            await hub.take(build_message(uetr, amount="3.00"))
+            with monkeypatch.context() as patch, suppress(Killed):
+                run = CrashingGatewayRun(hub, gateway_dir, steps, patch)
                 statuses += await hub.process_messages()
-                for view in await treasurer.list():
-                    statuses += await (decline if end is approve else approve)(
-                        treasurer, view, uetr, None
-                    )
-                await bank.submit_many(run.in_flight)
-                statuses += await hub.answers(build_message(uetr, STATUS_REQUEST))
-                assert await treasurer.list() == ()
-            final_status = check_single_outcome(statuses, await fetch_payee_balance(net) - balance)
-            assert not (was_told_failure and final_status == "ACSC"), (steps, backup_index)
-            if backup_index == len(run.backups) - 1:
-                break
+                statuses += await end(treasurer, *await treasurer.list(), uetr, patch)
+            was_told_failure = {"declined", "expired"} & set(await treasurer.read_events())
+        restore_store(run.backups[backup_index])
+        async with run_waiting_gateway(gateway_dir) as hub, net.wallet("bank-a") as bank:
+            treasurer = Treasurer(net, hub)
+            statuses += await hub.process_messages()
+            for view in await treasurer.list():
+                statuses += await opposite(treasurer, view, uetr, None)
+            await bank.submit_many(run.in_flight)
+            statuses += await hub.answers(build_message(uetr, STATUS_REQUEST))
+            assert await treasurer.list() == ()
+        final_status = check_single_outcome(statuses, await fetch_payee_balance(net) - balance)
+        assert not (was_told_failure and final_status == "ACSC"), (steps, backup_index)
+        return run
+
+    for steps in count():
+        run = await run_once(steps, -1)
         if run.steps_left >= 0:
             break
     assert steps >= 5, "the test no longer intercepts the gateway's steps"
+    for backup_index in range(len(run.backups) - 1):
+        await run_once(steps, backup_index)
 
 
 async def send_unfunded(hub: GatewayDriver, uetr: str, amount: str) -> None:

@@ -3,10 +3,11 @@
 from typing import Any
 
 from localnet.hub_messages import Order
+from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
 from localnet.production_approvals import find_approval
-from localnet.production_bank import ProductionBank
+from localnet.production_bank import LISTED, ProductionBank
 from tests.production.pages import sign_in
 
 LARGE = "12000.00"
@@ -72,3 +73,19 @@ def test_recalled_payment_can_no_longer_be_approved(production: ProductionNetwor
     assert payer.hub.wait_for_status(order) == Status("RJCT", "DS02")
     payer.staff["ben"].run("approval", "approve", approval["id"], signs=True, exit_code=4)
     assert payer.fetch_balance_minor() == before_minor
+
+
+def test_approved_payment_is_screened_with_its_names(production: ProductionNetwork) -> None:
+    payer, payee = production.banks
+    olga, before_minor = payer.staff["olga"], payee.fetch_balance_minor()
+    order = payer.hub.send(payer.hub.new_customer(), payee.hub.new_customer(LISTED), LARGE)
+    approve(payer, find_approval(payer.staff["ben"], order))
+
+    def find_hits() -> list[dict[str, Any]]:
+        hits = olga.query("hits", "list")["hits"]
+        return [hit for hit in hits if (hit["screened_name"], hit["state"]) == (LISTED, "open")]
+
+    (hit,) = wait_until(find_hits, "the approved payment has no hit", BUSY_S)
+    olga.run("hits", "confirm", str(hit["case"]), hit["id"], "--reason", "Same company")
+    assert payer.hub.wait_for_status(order) == Status("RJCT", "MS03")
+    assert payee.fetch_balance_minor() == before_minor
