@@ -381,7 +381,7 @@ async def test_recall_leaves_a_payment_that_a_hit_has_stopped(net, gateway_dir):
 @pytest.fixture
 def level_7_net(tmp_path: Path) -> Iterator[RunningNetwork]:
     with running_network(tmp_path / "network", members=1) as network:
-        LocalNetwork(network.folder).raise_level(7)
+        network.raise_level(7)
         limit_gateway_key(network)
         yield network
 

@@ -205,7 +205,7 @@ def list_values(history: History, troubled: History) -> dict[str, Sequence[objec
         **dict.fromkeys(
             ("min_height", "limit", "number", "payee", "version", "cursor", "older_than"), (1,)
         ),
-        **dict.fromkeys(("judged", "ended"), ("true",)),
+        **dict.fromkeys(("judged", "ended", "grouped"), ("true",)),
         **dict.fromkeys(("amount_min", "amount_max"), (190_000_00,)),
         **dict.fromkeys(("user", "owner"), (VIEWER,)),
         "id": [outcome.id.hex() for outcome in outcomes],
