@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN
+from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN, PAYEES_TOKEN
 from tallystick.cli.bank.ledger_plan import Account, reviewer_purpose
 from tallystick.cli.bank.role_keys import RoleKeys
 from tallystick.cli.bank.settings import to_login
@@ -33,7 +33,8 @@ _SIGNER_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN})
 _SERVICE_SCOPES: Final = {
     GATEWAY_TOKEN: _SIGNER_SCOPES,
     FRAUD_TOKEN: _SIGNER_SCOPES,
-    HUB_TOKEN: _SIGNER_SCOPES | {Scope.GATEWAY},  # a change of the payee directory needs all three
+    HUB_TOKEN: frozenset({Scope.GATEWAY}),  # with read:own, the hub would see screening results
+    PAYEES_TOKEN: _SIGNER_SCOPES | {Scope.GATEWAY},  # a change of the directory needs all three
 }
 _RESERVED: Final = (OPERATOR, PROMETHEUS, BOOKS, JOINT_GOVERNOR_NAME, *DELEGATED_ROLES)
 

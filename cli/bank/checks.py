@@ -15,7 +15,13 @@ import aiohttp
 import msgspec
 
 from tallystick.cli.bank.backup import check_last_backup
-from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN, BankFolder
+from tallystick.cli.bank.layout import (
+    FRAUD_TOKEN,
+    GATEWAY_TOKEN,
+    HUB_TOKEN,
+    PAYEES_TOKEN,
+    BankFolder,
+)
 from tallystick.cli.bank.ledger_checks import (
     APPROVE,
     RECEIVE,
@@ -198,7 +204,7 @@ class BankChecks:
         remedies = {
             "tallystick compliance init": edit,
             "tallystick fraud run": self._run,
-            "tallystick payees import": f"tallystick payees import FILE --as {HUB_TOKEN}",
+            "tallystick payees import": f"tallystick payees import FILE --as {PAYEES_TOKEN}",
             "tallystick fraud screening import": f"Download the list, and run: {self._setup}",
             "tallystick fraud screening embargo": f"Set `embargoes`. {edit}",
             "tallystick fraud screening set": f"Set `dual_clearing`. {edit}",
@@ -249,7 +255,7 @@ class BankChecks:
                     build_finding = warning_finding if remaining_s > 0 else error_finding
                     message = f"T{expiry.describe(time.time())[1:]}."
                     remedy = f"Replace {path}: see docs/operations/authentication.md."
-                    if name in (*staff, GATEWAY_TOKEN, FRAUD_TOKEN, HUB_TOKEN):
+                    if name in (*staff, GATEWAY_TOKEN, FRAUD_TOKEN, HUB_TOKEN, PAYEES_TOKEN):
                         remedy = self._setup
                     finding = build_finding("expiry", message, remedy)
                     yield affected.get(name, ()), finding

@@ -10,6 +10,7 @@ SETTINGS_FILE: Final = "bank.toml"
 GATEWAY_TOKEN: Final = "gateway"  # noqa: S105  # a file name
 FRAUD_TOKEN: Final = "fraud"  # noqa: S105
 HUB_TOKEN: Final = "hub"  # noqa: S105
+PAYEES_TOKEN: Final = "payees"  # noqa: S105
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Final
 
-from demos import production_approval, production_customers, production_day
+from demos import production_approval, production_customers, production_day, production_sanctions
 from demos.network import format_money, require_settled
 from localnet.consortium import Consortium
 from localnet.gateway import open_root_wallet
@@ -36,6 +36,7 @@ SCENES: Final[Sequence[Callable[[production_day.ProductionDay], None]]] = (
     production_approval.approve_large_payment,
     production_day.onboard_customer,
     production_customers.open_structuring_case,
+    production_sanctions.block_incoming_payment,
 )
 """The chapters of the business day, in order."""
 CLOSE_DELAY_MS: Final = 5_000

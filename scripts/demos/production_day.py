@@ -82,7 +82,7 @@ def onboard_customer(demo: ProductionDay) -> None:
     shop = payee.hub.new_customer("Corner Shop")
     account, _ = payee.open_customer_account(shop.name, shop.iban)
     payer.wait_for_books()
-    payer.run("payees", "add", shop.name, account, "--iban", shop.iban, "--as", "hub")
+    payer.run("payees", "add", shop.name, account, "--iban", shop.iban, "--as", "payees")
     order, _ = payer.hub.pay(payer.hub.new_customer(), shop, "12.50")
     demo.direct_uetrs |= {order.uetr}
     payee.hub.wait_for_incoming(order)

@@ -41,6 +41,7 @@ SUMMARIES = {
         "large payment": "ACSC",
         "customer": "12.50 EUR",
         "structuring": ["Jonas Achterberg"],
+        "blocked_incoming": "4,820.00 EUR",
         "reconciled": ["bank-a", "bank-b"],
     },
     "consortium": {

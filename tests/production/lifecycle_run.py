@@ -101,7 +101,7 @@ class DelegatedSite(Site):
         rows = (f"{row['name']},{row['account']},{row.get('iban', '')}\n" for row in payees)
         (self.folder / "payees.csv").write_text("name,account,iban\n" + "".join(rows))
         if payees:
-            self.production_bank.run("payees", "import", "payees.csv", "--as", "hub")
+            self.production_bank.run("payees", "import", "payees.csv", "--as", "payees")
 
     @contextmanager
     def adjust_for_histories(self) -> Iterator[None]:

@@ -37,9 +37,9 @@ class BankStatus(NamedTuple):
         """Whether every pending payment has been checked against the lists (`list_activation`).
         The ledger's rules must also stop unscreened payments (`coverage`).
         """
-        progress = self.progress
-        is_current = progress is not None and progress.lists == compute_current_digest(self.lists)
-        return is_current and progress is not None and bool(progress.is_in_force)
+        if self.progress is None or not self.progress.is_in_force:
+            return False
+        return self.progress.lists == compute_current_digest(self.lists)
 
     def describe_problem(self, now_ms: int) -> str:
         """Return why the directory is not known to be screened against the lists, or ""."""

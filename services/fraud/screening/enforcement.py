@@ -305,9 +305,13 @@ class HitEnforcement:
             ]
             results = await self._submit(drafts)
             write = self._books.database.write_durably
-            refusals = [item for item in results if item not in (None, RejectReason.NO_RESTRICTION)]
-            if refusals and (refusal := refusals[0]) is not None:
-                await write(freezes.record_refusal, hit, refusal.code)
+            refusals = [
+                reason.code
+                for reason in results
+                if reason is not None and reason is not RejectReason.NO_RESTRICTION
+            ]
+            if refusals:
+                await write(freezes.record_refusal, hit, refusals[0])
             else:
                 await write(freezes.complete_freeze, hit)
             reasons += results

@@ -134,15 +134,19 @@ class IncomingScreening:
                 record_findings(connection, self._screener.vault, credit_findings, self._clock_ms())
         payment_ids = [split_request_key(request.key)[1] for request in requests]
         stopped = find_stopped_payments(connection, requests[0].bank, payment_ids)
-        keys_by_result: dict[bool, list[bytes]] = defaultdict(list)
+        requests_by_result: dict[bool, list[ScreeningRequest]] = defaultdict(list)
         for request in requests:
             if (payment := stopped.get(split_request_key(request.key))) is not None:
                 is_clear = payment.state == "released"
             else:
                 is_clear = request.key not in findings or request.key in credits_by_key
-            keys_by_result[is_clear].append(request.key)
-        for is_clear, keys in keys_by_result.items():
-            statement = update(REQUESTS).where(REQUESTS.c.key.in_(keys))
+            requests_by_result[is_clear].append(request)
+        for is_clear, group in requests_by_result.items():
+            # The gateway may have stored another message under the same key in the meantime.
+            statement = update(REQUESTS).where(
+                REQUESTS.c.key.in_([request.key for request in group]),
+                REQUESTS.c.commitment.in_([request.commitment for request in group]),
+            )
             connection.execute(
                 statement.values(is_screened=True, lists=lists_digest, is_clear=is_clear)
             )

@@ -187,20 +187,13 @@ class InboundDelivery:
             await database.write_durably(
                 interbank_store.mark_disputed, [key for key in disputed if key not in matched]
             )
-        clear: list[InboundMessage] = []
-        exempt = [InboundMessage(payment.row, message) for payment, message in matched.values()]
-        if self._gate is not None:
-            clear, exempt = await self._gate.select_screened(exempt)
-        if self._screening is not None:
-            await self._screening.request(
-                [_to_screening_request(*matched[item.row.key]) for item in exempt]
-            )
-        deliveries = (*clear, *exempt, *zip(notices, messages[len(settled) :], strict=True))
+        clear, exempt = await self._select_deliverable(matched)
         files = {
-            row.key: self._build_file(row.key, message)
-            for row, message in deliveries
-            if message is not None
+            item.row.key: self._build_file(item.row.key, item.payment) for item in clear + exempt
         }
+        for row, notice in zip(notices, messages[len(settled) :], strict=True):
+            if notice is not None:
+                files[row.key] = self._build_file(row.key, notice)
         delivered_count = await self._deliver_files(files, clear) if files else 0
         if overdue is not None:
             await database.write_durably(interbank_store.extend_deadlines_to, overdue, ledger_ms)
@@ -213,6 +206,20 @@ class InboundDelivery:
                 has_more = deleted_count == interbank_store.KEYS_PER_QUERY_MAX
             self._last_cleanup_ms = ledger_ms
         return delivered_count
+
+    async def _select_deliverable(
+        self, matched: Mapping[Key, tuple[SettledInboundPayment, AnnouncedPayment]]
+    ) -> tuple[list[InboundMessage], list[InboundMessage]]:
+        """Return the messages that are clear, and those that are screened afterwards."""
+        clear: list[InboundMessage] = []
+        exempt = [InboundMessage(payment.row, message) for payment, message in matched.values()]
+        if self._gate is not None:
+            clear, exempt = await self._gate.select_screened(exempt)
+        if self._screening is not None:
+            await self._screening.request(
+                [_to_screening_request(*matched[item.row.key]) for item in exempt]
+            )
+        return clear, exempt
 
     async def _deliver_files(self, files: dict[Key, bytes], clear: Sequence[InboundMessage]) -> int:
         """Deliver these files and return their count, which is 0 if a list was imported since the

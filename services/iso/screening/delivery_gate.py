@@ -69,7 +69,7 @@ class DeliveryGate:
         results = await self._database.read(self._read_results, messages)
         clear, exempt, withheld = [], [], []
         for message in messages:
-            is_clear = results.get(message.row.root)
+            is_clear = results.get(message.request_key)
             if is_clear:
                 clear.append(message)
             elif is_clear is None and not (self._is_enabled or message.row.state is State.WITHHELD):
@@ -79,7 +79,11 @@ class DeliveryGate:
         if withheld:
             returned = await self._database.read(self._find_returned, withheld)
             await self._add_requests(
-                [item for item in withheld if item.row.root not in results and item not in returned]
+                [
+                    item
+                    for item in withheld
+                    if item.request_key not in results and item not in returned
+                ]
             )
             await self._database.write_durably(_withhold_messages, withheld, returned)
         return clear, exempt
@@ -90,7 +94,7 @@ class DeliveryGate:
         """
         if messages:
             results = self._read_results(connection, messages)
-            if not all(results.get(message.row.root) for message in messages):
+            if not all(results.get(message.request_key) for message in messages):
                 return False
             delete_requests(connection, [message.request_key for message in messages])
             interbank_store.mark_screened(connection, [message.row.key for message in messages])
@@ -99,15 +103,17 @@ class DeliveryGate:
     def _read_results(
         self, connection: Connection, messages: Sequence[InboundMessage]
     ) -> dict[bytes, bool]:
-        """Return whether each message that has a request may be delivered, by commitment."""
-        query = select(REQUESTS.c.commitment, REQUESTS.c.lists, REQUESTS.c.is_clear)
+        """Return whether each message that has a request may be delivered, by the request's key."""
+        query = select(REQUESTS.c.key, REQUESTS.c.commitment, REQUESTS.c.lists, REQUESTS.c.is_clear)
+        commitments = {message.request_key: message.row.root for message in messages}
         rows = [
             row
-            for keys in batched(message.request_key for message in messages)
+            for keys in batched(commitments)
             for row in connection.execute(query.where(REQUESTS.c.key.in_(keys)))
+            if row.commitment == commitments[row.key]
         ]
         digest = read_current_digest(connection, self._bank) if rows else None
-        return {row.commitment: bool(row.is_clear and row.lists == digest) for row in rows}
+        return {row.key: bool(row.is_clear and row.lists == digest) for row in rows}
 
     def _find_returned(
         self, connection: Connection, messages: Sequence[InboundMessage]

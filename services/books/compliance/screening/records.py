@@ -5,7 +5,7 @@ The kind is confidential: disclosing a hit to its data subject would be tipping 
 
 from typing import Final
 
-from sqlalchemy import Connection, delete, func, select
+from sqlalchemy import ColumnElement, Connection, delete, func, select
 
 from tallystick.services.books.compliance.screening import requests as screening_requests
 from tallystick.services.books.compliance.screening.hits import load_hits_for_people, reassign_hit
@@ -35,7 +35,9 @@ def _list_retention_records(connection: Connection, _: Vault, subject: DataSubje
         STOPPED.c.account != STOPPED.c.payer, STOPPED.c.state.not_in((*FINAL_STATES, "return_sent"))
     )
     hit_digests = select(BLOCKED.c.digest).join(HITS, HITS.c.id == BLOCKED.c.hit)
-    conditions = [STOPPED.c.digest.in_(hit_digests.where(HITS.c.person.in_(subject.ids)))]
+    conditions: list[ColumnElement[bool]] = [
+        STOPPED.c.digest.in_(hit_digests.where(HITS.c.person.in_(subject.ids)))
+    ]
     held_keys = select(REQUESTS.c.key).filter_by(is_clear=False)
     for keys in batched(find_linked_records(connection, screening_requests.KIND, subject.ids)):
         for key in connection.scalars(held_keys.where(REQUESTS.c.key.in_(keys))).all():
