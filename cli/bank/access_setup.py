@@ -59,6 +59,11 @@ def plan_tokens(context: SetupContext, roles: Collection[str]) -> list[Change]:
     grants |= {role: Grant(role, _SIGNER_SCOPES) for role in DELEGATED_ROLES if role in roles}
     key = load_issuer(context.folder.path / "tokens")
     issuer, now_ms = issuer_url(str(key.kid)), context.wallet.now_ms()
+    for login, grant in people.items():  # recover the ids if the state file was lost
+        claims = _read_claims(context, login)
+        if claims.get("iss") == issuer and "jti" in claims:
+            holder = [claims.get("sub", ""), claims.get("scope", ""), grant.key]
+            context.state.token_ids.setdefault(login, [claims["jti"], *holder])
     # A renewed token keeps its id, so that a revocation also covers its predecessors.
     kept = {
         login: record
@@ -91,7 +96,7 @@ def plan_tokens(context: SetupContext, roles: Collection[str]) -> list[Change]:
     if revoked := [login for login in context.state.token_ids if login not in kept]:
         description = f"Revoke the tokens of {', '.join(revoked)}."
         changes.append(Change(description, partial(_revoke, context, issuer, revoked)))
-    if due or context.state.token_ids != records:
+    if due or context.state.token_ids != records or not context.folder.state_file.exists():
         changes.append(Change(f"Issue tokens in tokens/: {', '.join(due)}." if due else "", issue))
     return changes
 

@@ -4,6 +4,7 @@ A verified copy of each file stays in the bank's folder, so an older file never 
 one, and the exchange folder can be emptied.
 """
 
+import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -18,12 +19,12 @@ from tallystick.cli.bank.settings_edits import read_text_and_values
 from tallystick.cli.bank.setup_approval import has_same_content
 from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
 from tallystick.cli.bank.store_setup import Store
-from tallystick.cli.founding.exchange import find_files_by_format
-from tallystick.network.iso20022.identifier_codes import normalize_bic
+from tallystick.cli.founding.exchange import has_format
+from tallystick.common.atomic_files import sync_folder, write_synced
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.interbank.bank_file import (
@@ -103,9 +104,9 @@ class OwnFile:
     def _plan_writes(self, file: BankFile, contents: Mapping[Path, bytes]) -> list[Change]:
         def write() -> None:
             for path, content in contents.items():
-                write_file(path, content)
+                _publish(path, content)
 
-        if all(path.exists() and path.read_bytes() == data for path, data in contents.items()):
+        if all(_has_content(path, data) for path, data in contents.items()):
             return []
         return [Change(f"Publish {file.bic} at {file.gateway.url} in {self.public_path}.", write)]
 
@@ -149,6 +150,8 @@ class Counterparties:
                 description = f"Stop paying {copy.name} ({copy.bic})."
                 changes.append(Change(description, partial(self._remove, copy)))
         for bank, file in files.items():
+            if await self._is_bic_listed_for_others(file, copies.get(bank)):
+                continue
             entries = await self._store.find_payees(bic_identifier(file.bic))
             accounts = {entry.payee.account for entry in entries}
             is_listed = accounts == {file.settlement_account}
@@ -164,6 +167,25 @@ class Counterparties:
         missing = sorted(map(self._name, self._named - files.keys()))
         return CounterpartyPlan(changes, missing, len(files))
 
+    async def _is_bic_listed_for_others(self, file: BankFile, previous: BankFile | None) -> bool:
+        """Return whether the file would redirect a BIC that the directory has for another bank."""
+        bank = ParticipantId(file.gateway.bank)
+        root_account = self._context.wallet.terms.root_account(bank)
+        own_accounts = {
+            file.settlement_account,
+            (previous or file).settlement_account,
+            root_account,
+        }
+        for bic in dict.fromkeys((file.bic, file.bic[:8])):
+            for entry in await self._store.find_payees(bic_identifier(bic)):
+                if entry.payee.account not in own_accounts:
+                    self._context.warn(
+                        f"The file of {self._name(bank)} was ignored: your payee directory lists "
+                        f"{bic} for another account. If the file is right, remove that entry."
+                    )
+                    return True
+        return False
+
     def _is_wanted(self, bank: int) -> bool:
         return bank in self._named or not self._context.settings.banks
 
@@ -171,10 +193,12 @@ class Counterparties:
         return self._context.wallet.banks.name_of(bank)
 
     def _read_files(self, folder: Path) -> Iterator[tuple[Path, BankFile]]:
-        for path in find_files_by_format(folder, "bank") if folder.is_dir() else ():
+        for path in sorted(folder.glob("[!.]*")):
             try:
+                if not (path.is_file() and has_format(path, "bank")):
+                    continue
                 file = read_bank_file(path)
-            except (BadFile, Refused) as error:
+            except (BadFile, Refused, OSError) as error:
                 self._context.warn(f"{path} was ignored: {error}")
                 continue
             if file.gateway.bank != self._context.bank:
@@ -208,11 +232,9 @@ class Counterparties:
         claims.append((context.bank, context.settings.bic))
         accepted = {}
         for bank, file in files.items():
-            bic = normalize_bic(file.bic)
-            rivals = [
-                other for other, text in claims if other != bank and normalize_bic(text) == bic
-            ]
-            if rivals and (bank not in copies or normalize_bic(copies[bank].bic) != bic):
+            bic = file.bic[:8]  # routing prefers a branch's BIC to that of its head office
+            rivals = [other for other, text in claims if other != bank and text[:8] == bic]
+            if rivals and (bank not in copies or copies[bank].bic[:8] != bic):
                 context.warn(
                     f"The file of {self._name(bank)} was ignored: {self._name(rivals[0])} also has "
                     f"the BIC {file.bic}."
@@ -249,6 +271,28 @@ class Counterparties:
         own_entries = [entry for entry in entries if entry.payee.account == file.settlement_account]
         await self._store.replace_payees(own_entries, [])
         _locate_copy(self._context, self._name(file.gateway.bank)).unlink(missing_ok=True)
+
+
+def _has_content(path: Path, content: bytes) -> bool:
+    with suppress(OSError):
+        is_plain_file = path.is_file() and not path.is_symlink()
+        return (
+            is_plain_file and path.stat().st_size == len(content) and path.read_bytes() == content
+        )
+    return False
+
+
+def _publish(path: Path, content: bytes) -> None:
+    """Replace a file without following a link, which another bank could leave in its place."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    draft = path.with_name(f".{secrets.token_hex(8)}.new")
+    try:
+        write_synced(draft, content, mode=0o644, exclusive=True)
+        draft.replace(path)
+    finally:
+        draft.unlink(missing_ok=True)
+    with suppress(OSError):  # shared file systems may not support it, and a new run publishes again
+        sync_folder(path.parent)
 
 
 def _locate_copy(context: SetupContext, bank_name: str) -> Path:

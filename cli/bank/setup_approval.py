@@ -198,6 +198,9 @@ class SetupApproval:
             yield f"Tell the other banks that bank {file.gateway.bank} is {file.name}, {file.bic}."
             yield f"  settlement account {file.settlement_account.hex()}"
             yield f"  gateway {file.gateway.url}, with the key {file.gateway.signing_key.hex()}"
+        yield "The planned ids and purposes are not signed, and no signature binds an id to its keys."
+        yield "Afterwards, have a second person compare each account's keys and limits, with"
+        yield "`tallystick account show` and `account signing-limits`, before the bank is funded."
 
 
 def has_same_content(first: BankFile, second: BankFile) -> bool:
@@ -228,6 +231,8 @@ def _describe_transaction(step: Step, wallet: Wallet) -> Iterator[str]:
     elif isinstance(transaction, Appoint):
         yield "Replace the bank's reviewers with these accounts:"
         yield from (f"  {account.hex()}" for account in transaction.deciders)
+        if not transaction.two_above:
+            yield "  ONE reviewer can release any payment"
         for entry in transaction.two_above:
             amount = format_grouped_amount(entry.amount_minor, entry.asset, wallet.terms)
             yield f"  two must release a payment above {amount}"

@@ -28,6 +28,7 @@ from tallystick.cli.compliance.setup_options import record_opened_account
 from tallystick.cli.founding.party_folder import KeySigner, PartyFolder
 from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.transactions import ChangePolicy, ReplaceKeys
 from tallystick.services.iso.interbank.bank_file import BankFile
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
@@ -262,15 +263,24 @@ class SetupRun:
         Return False if an account got another id than planned, which outdates the later steps.
         """
         waiting_senders: set[bytes] = set()
+        is_incomplete = bool(self.approval.describe_missing())
         for step in list(self.approval.steps):
             sender = step.approval.transaction.account
             if step.approval.missing and step.opens:
                 break
-            if step.approval.missing or sender in waiting_senders:
+            is_early = is_incomplete and self._replaces_service_key(step)
+            if step.approval.missing or is_early or sender in waiting_senders:
                 waiting_senders.add(sender)
             elif await self._send(step) != step.opens:
                 return False
         return True
+
+    def _replaces_service_key(self, step: Step) -> bool:
+        """Return whether a step would stop a service until its settings are rewritten."""
+        transaction = step.approval.transaction
+        if isinstance(transaction, ReplaceKeys):
+            return self._keys.signers[SETTLEMENT_ACCOUNT].key not in step.approval.keys
+        return isinstance(transaction, ChangePolicy) and bool(transaction.roles)
 
     async def _send(self, step: Step) -> bytes:
         """Send a step and remove it from the approval file. Return the account that it opened."""

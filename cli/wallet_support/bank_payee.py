@@ -21,4 +21,9 @@ async def resolve_creditor(wallet: "Wallet", text: str) -> str:
         await verify_with_ledger(file, wallet)
     except Refused as error:
         raise BadFile(f"{text}: {error.detail}", hint="Ask that bank for its file.") from None
+    # Any member can save its own valid file under another bank's name.
+    owner = wallet.banks.name_of(file.gateway.bank)
+    if Path(text).name.casefold() != f"{owner}.bank.json".casefold():
+        hint = f"If you mean to pay {owner}, name the file {owner}.bank.json."
+        raise BadFile(f"{text} is the file of {owner}", hint=hint)
     return file.settlement_account.hex()

@@ -273,7 +273,15 @@ def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(banks) -> 
     assert any("was altered" in warning for warning in report["warnings"])
     threading.Timer(2, (beta.root / "exchange/attachment (1).txt").write_text, [original]).start()
     assert alpha.set_up("--timeout", 120)["status"] == "complete"
+    beta.public_file.unlink()
+    beta.public_file.symlink_to(beta.root / "password")
     assert beta.set_up()["plan"][-1].startswith("Publish BANKFRPP")
+    assert (beta.root / "password").read_text() == "secret"
+    impostor = shutil.copy(beta.public_file, beta.root / "alpha.bank.json")
+    refusal = run(
+        "issue", impostor, "1", "EUR", "--network", alpha.folder, "--as", "issuer", code=2
+    )
+    assert "is the file of beta" in refusal.output
 
 
 def test_daily_work_needs_no_root_key(banks) -> None:
@@ -383,12 +391,29 @@ def test_newer_bank_file_stays_in_force_until_the_bank_is_removed(banks) -> None
     assert beta.set_up()["plan"] == ["Stop paying Alpha Savings (BANKDEFF)."]
 
 
+def test_file_cannot_claim_a_branch_of_another_banks_bic(banks) -> None:
+    alpha, beta = banks
+    alpha.edit('"BANKDEFF500"', '"BANKDEFF"', "iso/iso.toml")
+    alpha.edit('"BANKDEMM"', '"BANKDEFF"')
+    beta.edit('"BANKFRPP"', '"BANKDEFF500"')
+    beta.set_up("--password-file", beta.root / "password")
+    report = alpha.set_up("--dry-run")
+    assert not any("BANKDEFF500" in line for line in report["plan"])
+    assert any("also has the BIC" in warning for warning in report["warnings"])
+
+
 def test_keys_move_to_an_hsm_with_one_line(banks, hsm) -> None:
     _, beta = banks
     before = beta.set_up("--dry-run")["accounts"]
     uri = hsm.uri("bank", "KEY").replace(";object=KEY", "")
     beta.edit("# hsm = ", f'hsm = "{uri}"  # ')
-    report = beta.set_up(*beta.unlock("Ben"))
+    beta.set_up("--no-root-keys", *beta.unlock("Ben"), code=3)
+    with beta.connect() as wallet:  # the old key works until the whole move is signed
+        old_key = LocalSigner.from_keystore(
+            beta.folder / "iso/gateway.json", (beta.folder / "iso/gateway.password").read_text()
+        )
+        assert old_key.key in wallet.balance(before["settlement-account"]).keys
+    report = beta.set_up("--password-file", beta.root / "password")
     assert hsm.pin_file("bank").read_text().strip() not in json.dumps(report)
     assert report["accounts"]["settlement-account"] == before["settlement-account"]
     assert report["accounts"]["attester"] != before["attester"]
