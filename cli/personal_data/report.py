@@ -17,6 +17,7 @@ NOT_ERASABLE: Final = (
         "files in the gateway's directories that the bank's system has not collected: in, out, "
         "received, booked"
     ),
+    "an account that the bank's settings files name",
     "data already sent to other banks, the person's own devices and webhook receivers",
     "copies of the key database made before the erasure: delete them (docs/guides/data-subject-requests.md says when)",
 )

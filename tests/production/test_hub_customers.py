@@ -4,6 +4,7 @@ from localnet.hub_messages import Order
 from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
+from localnet.production_approvals import find_approval
 from localnet.production_bank import ProductionBank
 from tests.production.pages import sign_in
 
@@ -53,12 +54,17 @@ def test_limit_holds_payment_until_a_reviewer_decides(production: ProductionNetw
     def send_and_decide(amount: str, decision: str) -> Order:
         order = hub.send(debtor, creditor, amount)
         hub.wait_for_status(order, "PDNG")
+        if order.amount_minor > 10_000_00:  # an approval does not lift the limit
+            approval = find_approval(payer.staff["ben"], order)
+            payer.staff["ben"].run(
+                "approval", "approve", approval["id"], signs=True, exit_code=(0, 3)
+            )
         with payer.staff["olga"].open_wallet() as wallet:
             (held,) = wait_until(wallet.held_payments, "no payment is held", BUSY_S)
             getattr(wallet, decision)(held)
         return order
 
-    denied = send_and_decide("1000.01", "deny")
+    denied = send_and_decide("10000.01", "deny")
     assert hub.wait_for_status(denied) == Status("RJCT", "MS03")
     assert hub.pay(debtor, creditor, "1000.00")[1] == SETTLED
     payer.wait_for_books()
