@@ -52,7 +52,9 @@ def build_units(folder: Path, name: str, root: Path, *, with_node: bool) -> list
             private=unit.private if is_config_public else (*unit.private, unit.config),
         )
     # The books service's user also runs the two services that sign.
-    hidden += tuple(path for key in (FRAUD, GATEWAY) if key in units for path in units[key].private)
+    signers = [units[key] for key in (FRAUD, GATEWAY) if key in units]
+    shared = units[BOOKS].private
+    hidden += tuple(path for unit in signers for path in unit.private if path not in shared)
     return [
         replace(unit, hidden=tuple(path for path in hidden if not _uses_path(unit, path)))
         for unit in units.values()
