@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Row, or_, select
+from sqlalchemy import ColumnElement, or_, select
 
 from tallystick.network.proofs.payment_refs import decode_refund_reference, encode_refund_reference
 from tallystick.network.proofs.receipts import Status
@@ -147,9 +147,7 @@ def _build_refund_conditions(
     return [or_(*(refunds_between(place, place) for place in places))]
 
 
-def _load_settled_rows(
-    snapshot: ReadSnapshot, condition: ColumnElement[bool]
-) -> Sequence[Row[Any]]:
+def _load_settled_rows(snapshot: ReadSnapshot, condition: ColumnElement[bool]) -> Sequence[Any]:
     tables = snapshot.tables
     payments, accounts, assets = tables.payments.c, tables.accounts.c, tables.assets.c
     is_payer = accounts.number == payments.payer
@@ -164,7 +162,7 @@ def _load_settled_rows(
     return snapshot.connection.execute(query.where(condition, is_settled)).all()
 
 
-def _match_reversal(row: Row[Any], payment: IndexedPayment) -> Reversal | None:
+def _match_reversal(row: Any, payment: IndexedPayment) -> Reversal | None:
     """Return the row as a reversal of `payment`. Anyone can use its UETR or refer to it, so the
     money must also go back the way it came.
     """

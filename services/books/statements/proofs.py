@@ -5,10 +5,10 @@ Verification of statements and collection of account proofs are in other modules
 
 import zlib
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Final
 from zoneinfo import ZoneInfo
 
-from sqlalchemy import Row, select
+from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Receipt, Status
 from tallystick.network.proofs.state_records import PROVEN_RECORD, ProvenRecord
@@ -190,7 +190,7 @@ def _select_account_proofs(
         ]
         if not reachable_proofs:
             next_proof = next(proof for proof in candidates if proof.height > previous_proof.height)
-            _require_gap_covered(snapshot, account, previous_proof, next_proof)
+            _require_gap_covered(snapshot, account, previous_proof.height, next_proof.height)
             reachable_proofs = [next_proof]
         selected_proofs.append(reachable_proofs[-1])
     return _load_records(snapshot, account, [proof.height for proof in selected_proofs])
@@ -209,15 +209,17 @@ def _load_records(
 
 
 def _require_gap_covered(
-    snapshot: ReadSnapshot, account: bytes, before: Row[Any], after: Row[Any]
+    snapshot: ReadSnapshot, account: bytes, height_before: int, height_after: int
 ) -> None:
     """Raise `Refused(NOT_FOUND)` unless the first proof after an outage has the gap's totals."""
-    (record,) = _load_records(snapshot, account, [after.height])
-    if has_totals_since(decode_account_contents(record.value), before.time_ms):
+    (record,) = _load_records(snapshot, account, [height_after])
+    if has_totals_since(
+        decode_account_contents(record.value), get_block_time_ms(snapshot, height_before)
+    ):
         return
     message = (
         "The statement cannot be proven: no proof of the account's balance was stored within 24 "
-        f"hours after block {before.height}, and the account went on paying."
+        f"hours after block {height_before}, and the account went on paying."
     )
     if is_following_feed(snapshot.connection):
         message += " Ask the supervisor or an operator for a statement from full books."

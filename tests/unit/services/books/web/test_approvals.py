@@ -87,12 +87,16 @@ def test_payment_settles_only_after_second_person_approves(tmp_path: Path, url: 
         assert row in ben.open("/approvals").text
         assert "Reference <b>invoice 7</b>" in ben.open(path).text
         assert (bank.state(id_), bank.nodes.received) == ("waiting", [])
+        assert "1 transaction awaits approval" in ben.open("/payments").text
         form = sign_form(ben.open(path), BEN)
         assert [ben.post(path, form).status for _ in range(2)] == [303, 303]
         assert (bank.state(id_), bank.paid_minor()) == ("settled", 250_000)
         assert approve(bank, id_, CLARA).document["state"] == "settled"
         assert len(set(bank.nodes.received)) == 1
         assert "Nothing awaits approval." in ben.open("/approvals").text
+        timeline = ben.open(ben.open(path).links("/payments/")[0]).text.partition("Timeline")[2]
+        steps = ["Approval requested by anna", "Approved by ben", "Settled"]
+        assert sorted(steps, key=timeline.index) == steps
         assert {
             ("anna", "change", f"approval {id_} prepared"),
             ("ben", "view", path),

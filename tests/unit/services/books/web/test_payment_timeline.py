@@ -4,14 +4,23 @@ import re
 from types import SimpleNamespace
 
 import pytest
+from sqlalchemy import update
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Ruling
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.screening.hits import (
+    BlockedPayment,
+    ListMatch,
+    ScreenedParty,
+)
+from tallystick.services.books.compliance.screening.tables import STOPPED
 from tallystick.services.books.database.cache.local_cache import QueryCache
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history.timeline import load_timeline
 from tallystick.services.books.people.erasure import erase_subject
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
 from tallystick.services.iso.store.interbank_store import State
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
@@ -244,3 +253,33 @@ def test_cached_list_drops_an_ended_payment_and_an_erased_name(tmp_path):
         assert len(list_rows()) == 1
         for path in ("/", "/payments", order.path):
             assert "Achterberg" not in staff.open(path).html
+
+
+def test_only_an_officer_learns_why_an_incoming_payment_is_held_back(tmp_path):
+    with open_gateway_bank(tmp_path) as gateway:
+        harness, account, now_ms = (
+            gateway.harness,
+            gateway.settlement.account,
+            gateway.ledger.now_ms,
+        )
+        gateway.fund(gateway.birch, 900_00)
+        order = gateway.receive("Vesna Trading", "Otto Brandt", 44_44, State.WITHHELD)
+        blocked = BlockedPayment(b"d" * 32, account, order.id, "USD", 44_44, now_ms)
+        match = ListMatch("eu", "NK-1", b"1", "Vesna Trading", 100, (), ())
+        finding = Finding(
+            ALDER, ScreenedParty("Vesna Trading", "debtor"), (match,), account, blocked
+        )
+        harness.run(harness.database.write(record_findings, harness.vault, [finding], now_ms))
+        gateway.execute(update(STOPPED).values(payer=gateway.birch.account, state="held"))
+        harness.run(file_alerts(harness.books, now_ms))
+
+        page = gateway.bank.sign_in().open(order.path)
+        assert read_timeline(page)[1:] == [
+            "Settled",
+            "Held back by screening",
+            "Waiting for a compliance decision on a sanctions hit",
+        ]
+        assert "/cases/1" in page.links("/cases/")
+        page = gateway.bank.sign_in(scopes="").open(order.path)
+        assert read_timeline(page)[1:] == ["Settled", "Waiting for a review by the bank"]
+        assert not re.search("sanction|screening|/cases/", page.html, re.IGNORECASE)
