@@ -179,9 +179,11 @@ def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     state = enforcement.payment.state
     if state in ("released", "returned"):
         return _Step()
-    if enforcement.outcome == "settled":
+    # While the amount is blocked, a return can only be that of another payment with this UETR.
+    outcome = None if state == "held" and enforcement.blocked_minor else enforcement.outcome
+    if outcome == "settled":
         return _Step("returned", refusal="")
-    if enforcement.outcome == "pending" or state == "return_sent":
+    if outcome == "pending" or state == "return_sent":
         return _Step("return_sent", rechecks=True)
     if state == "return_due":
         return _Step(rechecks=True)

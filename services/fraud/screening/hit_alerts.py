@@ -23,7 +23,10 @@ from tallystick.services.books.compliance.screening.hits import (
     link_account,
     load_hits_for_people,
 )
-from tallystick.services.books.compliance.screening.requests import split_request_key
+from tallystick.services.books.compliance.screening.requests import (
+    discard_clear_results,
+    split_request_key,
+)
 from tallystick.services.books.compliance.screening.stopped_payments import stop_payment
 from tallystick.services.personal_data.vault import Vault
 
@@ -88,6 +91,9 @@ def record_findings(
             hits_to_alert.append(new_hit)
             uncleared_hits.append(new_hit)
             new_hit_count += 1
+        is_new_to_account = new_matches or any(hit.party.account is None for hit in uncleared_hits)
+        if is_new_to_account and finding.party.account is not None:
+            discard_clear_results(connection, finding.bank, finding.party.account)
         for hit in uncleared_hits:
             _link_payment(connection, hit, finding, now_ms)
         raise_alerts(

@@ -344,11 +344,15 @@ class InquiryHandler:
             await database.write(
                 message_store.reschedule, [row.number], self.ledger.wallet.now_ms()
             )
-        if earlier.verdict.has_missed_date and (next_id := next_attempt_id(key)):
-            return await self._cancel_by_id(next_id, payment)
+        status = None
         if row is not None and row.key == key and not payment.verdict.is_final:
-            return key, await self.finder.current_status(row)  # a former id may have settled
-        return key, earlier.verdict
+            status = await self.finder.current_status(row)  # a former id may have settled
+        if earlier.verdict.has_missed_date and (next_id := next_attempt_id(key)):
+            last_id, verdict = await self._cancel_by_id(next_id, payment)
+            if status is not None and status.is_waiting and verdict.status == REJECTED:
+                return key, status  # screening withholds the rejection of this attempt
+            return last_id, verdict
+        return key, earlier.verdict if status is None else status
 
     async def _needs_cover_payment(self, row: message_store.MessageRow | None) -> bool:
         """Return whether a stored payment is a pacs.008 that a covering pacs.009 settles."""

@@ -4,11 +4,12 @@ The fraud service acts on these facts and the case shows them, so a step that a 
 hand counts like one of the service, and a restore repeats nothing.
 """
 
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
-from sqlalchemy import func, select
+from sqlalchemy import ColumnElement, Row, func, select
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
@@ -151,14 +152,18 @@ def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforce
     wait = connection.execute(select(waits.ended).filter_by(digest=payment.digest)).first()
     request_key = inbound_message_key(payment.payer, payment.payment)
     request_query = select(REQUESTS.c.bank).filter_by(key=request_key)
-    outcome, position = _read_outcome(snapshot, payment)
+    pooled_accounts = list_pooled_accounts(snapshot, payment.bank)
+    if payment.is_incoming:
+        outcome, position = _read_return_outcome(snapshot, payment, pooled_accounts), -1
+    else:
+        outcome, position = _read_outcome(snapshot, payment)
     placed_minor, blocked_minor, seized_minor = _read_blocks(snapshot, payment, position)
     return Enforcement(
         payment=payment,
         hits=load_payment_hit_states(connection, payment),
         outcome=outcome,
         was_pending=wait is not None,
-        is_pooled=payment.account in list_pooled_accounts(snapshot, payment.bank),
+        is_pooled=payment.account in pooled_accounts,
         has_message=connection.scalar(request_query) is not None,
         placed_minor=placed_minor,
         blocked_minor=blocked_minor,
@@ -168,26 +173,67 @@ def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforce
 
 
 def _read_outcome(snapshot: ReadSnapshot, payment: StoppedPayment) -> tuple[Outcome, int]:
-    """Return the latest outcome of an outgoing payment or of a return, and its position."""
-    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
-    query = select(payments.position, payments.status).join_from(
-        snapshot.tables.payments, accounts, accounts.c.number == payments.payer
-    )
-    if payment.is_incoming:
-        ids = derive_return_ids(payment.payment)
-        query = query.where(payments.id_end.in_({id_suffix(id_) for id_ in ids}))
-        query = query.where(payments.id.in_(ids), accounts.c.participant == payment.bank)
-    else:
-        query = query.where(payments.digest_end == id_suffix(payment.digest))
-        query = query.where(accounts.c.account == payment.account)
-    # A transaction that reuses the id is rejected, and says nothing about the one that has it.
-    query = query.where(payments.reason != RejectReason.ID_TAKEN.number)
-    rows = snapshot.connection.execute(query.order_by(payments.position)).all()
+    """Return the latest outcome of an outgoing payment, and its position."""
+    is_payment = snapshot.tables.payments.c.digest_end == id_suffix(payment.digest)
+    rows = [row for row in _load_outcomes(snapshot, is_payment) if row.payer == payment.account]
     if not rows:
         return "unordered", -1
     if any(row.status == Status.SETTLED for row in rows):
         return "settled", -1
     return "pending" if rows[-1].status in INTERIM_STATUSES else "failed", rows[-1].position
+
+
+def _read_return_outcome(
+    snapshot: ReadSnapshot, payment: StoppedPayment, pooled_accounts: Collection[bytes]
+) -> Outcome:
+    """Return the outcome of an incoming payment's return.
+
+    Any account can use a return's id, and any payer can reuse a UETR. A return therefore follows
+    the credit and pays its whole amount back. Another use of the id by the bank's own account
+    counts as a failure, because no return can have that id any more.
+    """
+    ids = derive_return_ids(payment.payment)
+    payments = snapshot.tables.payments.c
+    suffixes = {id_suffix(id_) for id_ in (payment.payment, *ids)}
+    rows = _load_outcomes(snapshot, payments.id_end.in_(suffixes))
+    credit = payment.payer, payment.payment, Status.SETTLED
+    credit_position = min(
+        (row.position for row in rows if (row.payer, row.id, row.status) == credit), default=-1
+    )
+    rows = [row for row in rows if row.id in ids and row.payer_bank == payment.bank]
+    earlier_ids = {(row.payer, row.id) for row in rows if row.position < credit_position}
+    repayment = payment.payer, payment.asset, payment.amount_minor
+    statuses = [
+        row.status
+        for row in rows
+        if (row.payee, row.asset, row.amount_minor) == repayment
+        and (row.payer, row.id) not in earlier_ids
+        # A gateway may pay from another account, but only after officers have ordered the return.
+        and (row.payer in pooled_accounts or payment.state != "held")
+    ]
+    if Status.SETTLED in statuses:
+        return "settled"
+    if statuses and statuses[-1] in INTERIM_STATUSES:
+        return "pending"
+    is_id_used = bool(statuses) or any(row.payer in pooled_accounts for row in rows)
+    return "failed" if is_id_used else "unordered"
+
+
+def _load_outcomes(snapshot: ReadSnapshot, condition: ColumnElement[bool]) -> Sequence[Row[Any]]:
+    """Return the rows of `payments` that meet a condition, in ledger order."""
+    tables = snapshot.tables
+    payments, accounts, assets = tables.payments.c, tables.accounts.c, tables.assets.c
+    is_payer = accounts.number == payments.payer
+    query = select(
+        *payments["position", "id", "status", "amount_minor"],
+        select(accounts.account).where(is_payer).label("payer"),
+        select(accounts.participant).where(is_payer).label("payer_bank"),
+        select(accounts.account).where(accounts.number == payments.payee).label("payee"),
+        select(assets.code).where(assets.number == payments.asset).label("asset"),
+    )
+    # A transaction that reuses the id is rejected, and says nothing about the one that has it.
+    query = query.where(condition, payments.reason != RejectReason.ID_TAKEN.number)
+    return snapshot.connection.execute(query.order_by(payments.position)).all()
 
 
 def _read_blocks(

@@ -159,6 +159,14 @@ def mark_screened(connection: Connection, keys: Iterable[bytes]) -> None:
         connection.execute(update(REQUESTS).where(REQUESTS.c.key.in_(batch)), {"is_screened": True})
 
 
+def discard_clear_results(connection: Connection, bank: int, account: bytes) -> None:
+    """Have the undelivered messages from or to an account screened again if they were clear."""
+    is_from_account = REQUESTS.c.key.between(account, account + b"\xff" * 34)
+    statement = update(REQUESTS).filter_by(bank=bank, is_clear=True)
+    statement = statement.where(is_from_account | (REQUESTS.c.account == account))
+    connection.execute(statement.values(is_screened=False, is_clear=None))
+
+
 def extend_request_expiry(connection: Connection, key: bytes, until_ms: int) -> None:
     """Keep a pending payment's request until its deadline, so that it can be screened again."""
     statement = update(REQUESTS).where(REQUESTS.c.key == key, REQUESTS.c.until_ms < until_ms)

@@ -3,6 +3,7 @@
 import pytest
 from sqlalchemy import delete
 
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.transactions import Attest, Seize, Subject
 from tallystick.services.books.backup.screening_state import (
@@ -184,6 +185,52 @@ def test_return_needs_two_officers_and_names_no_party_or_reason(gateway):
     gateway.work()
     assert gateway.read_payment(name)["state"] == "returned"
     assert not gateway.is_delivered(incoming)
+
+
+@pytest.mark.parametrize(
+    ("name", "is_from_customer", "is_first"),
+    [
+        ("Quillon Dravesk", True, False),
+        ("Ysolde Marnhewit", False, True),
+        ("Oswin Belcastrov", False, False),
+    ],
+)
+def test_another_payment_with_the_id_of_the_return_does_not_replace_the_block(
+    gateway, name, is_from_customer, is_first
+):
+    ledger = gateway.ledger
+    payer = ledger.open(ALDER) if is_from_customer else gateway.account
+    ledger.seal(ledger.make_issue(payer, AMOUNT_MINOR))
+    gateway.bank.import_name(name)
+    incoming = gateway.announce(name)
+    return_id = derive_payment_id("pacs.004", incoming.uetr)
+    other = ledger.make_transfer(payer, gateway.birch, AMOUNT_MINOR, payment_id=return_id)
+    gateway.scenario.seal("settled", other if is_first else incoming.raw)
+    if not (is_from_customer or is_first):
+        gateway.work()
+    gateway.scenario.seal("settled", incoming.raw if is_first else other)
+    gateway.work()
+    gateway.bank.decide(name, "confirm_hit")
+    gateway.work()
+    assert gateway.read_payment(name)["state"] == "held"
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+    assert route_hubs_return(gateway, incoming) == "PDNG"
+
+
+def test_hit_on_the_credited_account_holds_back_a_message_that_was_clear(gateway):
+    name, customer = "Perrin Galdovesh", gateway.ledger.open(ALDER)
+    gateway.bank.import_name(name)
+    incoming = gateway.announce("Henrike Aldous", customer)
+    gateway.screen()
+    gateway.bank.name(customer, name)
+    while gateway.run(gateway.bank.screening.background.screen_directories()):
+        pass
+    assert gateway.bank.find_hit(name)
+    gateway.scenario.seal("received", incoming.raw)
+    gateway.deliver()
+    gateway.work()
+    assert not gateway.is_delivered(incoming)
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
 
 
 def test_seizure_that_overtakes_a_return_stops_it(gateway):
