@@ -116,7 +116,7 @@ class CounterpartyPlan(NamedTuple):
 
     changes: list[Change]
     missing: list[str]
-    count: int
+    payable_count: int
     """The number of other banks that can be paid afterwards."""
 
 

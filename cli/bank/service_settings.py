@@ -54,7 +54,7 @@ def plan_service_settings(
     """Return the changes of fraud.toml, the monitoring rules and iso.toml."""
     folder, history = context.folder, context.state.settings
     monitoring = plan_monitoring(context, history.get(folder.fraud_config.name, {}))
-    fraud = _build_fraud_settings(context, keys, accounts[ATTESTER]) | monitoring.wanted
+    fraud = {**_build_fraud_settings(context, keys, accounts[ATTESTER]), **monitoring.wanted}
     gateway = _build_gateway_settings(context, keys, accounts[SETTLEMENT_ACCOUNT])
     written = history.get(folder.gateway_config.name, {})
     return [

@@ -154,7 +154,7 @@ class SetupRun:
         context.file.raise_problems()
         others = await self._counterparties.plan()
         self._first_changes += others.changes
-        if not others.count and not others.missing:
+        if not others.payable_count and not others.missing:
             context.warn(
                 f"No other bank can be paid yet. Put their files into {context.settings.exchange}, "
                 "and repeat this command."
@@ -243,8 +243,9 @@ class SetupRun:
         online_keys = self._keys.signers
         former_gateway_key = self._keys.open_key_file(SETTLEMENT_ACCOUNT)
         signers = online_keys[SETTLEMENT_ACCOUNT], former_gateway_key, online_keys[ACCOUNT_OPENER]
-        for signer in filter(None, (*signers, temporary, *signing.signers)):
-            approval.sign(signer)
+        for signer in [*signers, temporary, *signing.signers]:
+            if signer is not None:
+                approval.sign(signer)
         for source in context.party.list_present_root_keys() if signing.uses_root_keys else ():
             if approval.count_missing()["root"]:
                 try:

@@ -102,9 +102,7 @@ async def open_store(context: SetupContext, url: str) -> AsyncIterator[Store]:
     path = context.folder.books_config
     old_config = load_config(path)
     config = replace(old_config, database=url)
-    database = None
-    with context.file.checking("database"):
-        database = open_books(config, path)
+    database = _try_opening(context, config)
     store = Store(context, config, database or open_books(old_config, path))
     try:
         with context.file.checking("database"):
@@ -120,6 +118,13 @@ async def open_store(context: SetupContext, url: str) -> AsyncIterator[Store]:
         await store.database.close()
         if store._vault is not None:
             store._vault.close()
+
+
+def _try_opening(context: SetupContext, config: BooksConfig) -> Database | None:
+    """Return the database, or None after reporting why it cannot be opened."""
+    with context.file.checking("database"):
+        return open_books(config, context.folder.books_config)
+    return None  # type: ignore[unreachable]  # `checking` suppresses the error
 
 
 async def _has_tables(store: Store, database: Database) -> bool:

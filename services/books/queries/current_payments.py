@@ -49,7 +49,7 @@ def list_current_payments(
 
     def is_latest(payment: IndexedPayment) -> bool:
         # The query omits ended payments too, but a cached page may be older than their end.
-        ended = payment.hold_outcome and payment.hold_outcome.ended
+        ended = payment.hold_outcome.ended if payment.hold_outcome else None
         has_ended = ended is not None and ended.position <= last_position
         return not has_ended and payment.place not in retried_places
 

@@ -4,6 +4,7 @@ Covers search across all payments, lookup by position or id, and the combined en
 viewer's accounts, which feed event streams and webhooks.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -282,7 +283,9 @@ def _build_search_ranges(
             )
         )
     if not query.is_unsettled:
-        index_condition_sets = _issuance_conditions(snapshot, query) if query.issues else [()]
+        index_condition_sets: Sequence[tuple[ColumnElement[bool], ...]] = (
+            _issuance_conditions(snapshot, query) if query.issues else [()]
+        )
         if query.view is ListView.ADMINISTRATIVE:
             index_condition_sets = [(administrative_condition(snapshot),)]
         return [

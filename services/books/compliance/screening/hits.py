@@ -198,7 +198,7 @@ def holds_back_hits(connection: Connection, bank: int) -> bool:
     return bool(connection.scalar(select(SETTINGS.c.holds_back_hits).filter_by(bank=bank)))
 
 
-def update_settings(connection: Connection, bank: int, **values: bool) -> None:
+def update_settings(connection: Connection, /, bank: int, **values: bool) -> None:
     """Change some of a bank's columns of `SETTINGS`."""
     if not connection.execute(update(SETTINGS).filter_by(bank=bank).values(**values)).rowcount:
         connection.execute(insert(SETTINGS), {"bank": bank, "dual_clearing": False, **values})

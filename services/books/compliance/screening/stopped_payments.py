@@ -72,7 +72,7 @@ def stop_payment(
         update_payment(connection, stored[0], state=state, due_ms=0, is_waived=False)
 
 
-def update_payment(connection: Connection, payment: StoppedPayment, **values: object) -> bool:
+def update_payment(connection: Connection, /, payment: StoppedPayment, **values: object) -> bool:
     """Change a payment unless its state has changed since it was read. Return whether it did."""
     statement = update(STOPPED).filter_by(digest=payment.digest, state=payment.state)
     return bool(connection.execute(statement.values(**values)).rowcount)
