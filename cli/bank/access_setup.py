@@ -64,6 +64,11 @@ def plan_tokens(context: SetupContext, roles: Collection[str]) -> list[Change]:
         if claims.get("iss") == issuer and "jti" in claims:
             holder = [claims.get("sub", ""), claims.get("scope", ""), grant.key]
             context.state.token_ids.setdefault(login, [claims["jti"], *holder])
+    if context.folder.bank_files.exists() and not context.folder.state_file.exists():
+        context.warn(
+            f"{context.folder.state_file} was lost. Set-up cannot revoke a token that is no longer "
+            "in tokens/, or whose holder has left or changed keys since the last run."
+        )
     # A renewed token keeps its id, so that a revocation also covers its predecessors.
     kept = {
         login: record

@@ -4,7 +4,6 @@ A verified copy of each file stays in the bank's folder, so an older file never 
 one, and the exchange folder can be emptied.
 """
 
-import secrets
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -19,8 +18,7 @@ from tallystick.cli.bank.settings_edits import read_text_and_values
 from tallystick.cli.bank.setup_approval import has_same_content
 from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
 from tallystick.cli.bank.store_setup import Store
-from tallystick.cli.founding.exchange import has_format
-from tallystick.common.atomic_files import sync_folder, write_synced
+from tallystick.cli.founding.exchange import find_files_by_format, is_published, publish_file
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.errors import Refused
@@ -104,9 +102,10 @@ class OwnFile:
     def _plan_writes(self, file: BankFile, contents: Mapping[Path, bytes]) -> list[Change]:
         def write() -> None:
             for path, content in contents.items():
-                _publish(path, content)
+                path.parent.mkdir(parents=True, exist_ok=True)
+                publish_file(path, content)
 
-        if all(_has_content(path, data) for path, data in contents.items()):
+        if all(is_published(path, data) for path, data in contents.items()):
             return []
         return [Change(f"Publish {file.bic} at {file.gateway.url} in {self.public_path}.", write)]
 
@@ -144,14 +143,17 @@ class Counterparties:
             file.gateway.bank: file for _, file in self._read_files(context.folder.bank_files)
         }
         files = self._drop_contested_bics(await self._find_newest_files(), copies)
+        files = {
+            bank: file
+            for bank, file in files.items()
+            if not await self._is_bic_listed_for_others(file, copies.get(bank))
+        }
         changes = []
         for bank, copy in copies.items():
             if not self._is_wanted(bank):
                 description = f"Stop paying {copy.name} ({copy.bic})."
                 changes.append(Change(description, partial(self._remove, copy)))
         for bank, file in files.items():
-            if await self._is_bic_listed_for_others(file, copies.get(bank)):
-                continue
             entries = await self._store.find_payees(bic_identifier(file.bic))
             accounts = {entry.payee.account for entry in entries}
             is_listed = accounts == {file.settlement_account}
@@ -193,12 +195,12 @@ class Counterparties:
         return self._context.wallet.banks.name_of(bank)
 
     def _read_files(self, folder: Path) -> Iterator[tuple[Path, BankFile]]:
-        for path in sorted(folder.glob("[!.]*")):
+        if not folder.is_dir():
+            return
+        for path in find_files_by_format(folder, "bank", self._context.warn):
             try:
-                if not (path.is_file() and has_format(path, "bank")):
-                    continue
                 file = read_bank_file(path)
-            except (BadFile, Refused, OSError) as error:
+            except (BadFile, Refused) as error:
                 self._context.warn(f"{path} was ignored: {error}")
                 continue
             if file.gateway.bank != self._context.bank:
@@ -271,28 +273,6 @@ class Counterparties:
         own_entries = [entry for entry in entries if entry.payee.account == file.settlement_account]
         await self._store.replace_payees(own_entries, [])
         _locate_copy(self._context, self._name(file.gateway.bank)).unlink(missing_ok=True)
-
-
-def _has_content(path: Path, content: bytes) -> bool:
-    with suppress(OSError):
-        is_plain_file = path.is_file() and not path.is_symlink()
-        return (
-            is_plain_file and path.stat().st_size == len(content) and path.read_bytes() == content
-        )
-    return False
-
-
-def _publish(path: Path, content: bytes) -> None:
-    """Replace a file without following a link, which another bank could leave in its place."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    draft = path.with_name(f".{secrets.token_hex(8)}.new")
-    try:
-        write_synced(draft, content, mode=0o644, exclusive=True)
-        draft.replace(path)
-    finally:
-        draft.unlink(missing_ok=True)
-    with suppress(OSError):  # shared file systems may not support it, and a new run publishes again
-        sync_folder(path.parent)
 
 
 def _locate_copy(context: SetupContext, bank_name: str) -> Path:

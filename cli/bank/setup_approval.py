@@ -198,6 +198,8 @@ class SetupApproval:
             yield f"Tell the other banks that bank {file.gateway.bank} is {file.name}, {file.bic}."
             yield f"  settlement account {file.settlement_account.hex()}"
             yield f"  gateway {file.gateway.url}, with the key {file.gateway.signing_key.hex()}"
+            yield f"  encryption key {file.gateway.sealing_key.hex()}"
+            yield f"  TLS key hash {file.gateway.tls_key_hash.hex()}"
         yield "The planned ids and purposes are not signed, and no signature binds an id to its keys."
         yield "Afterwards, have a second person compare each account's keys and limits, with"
         yield "`tallystick account show` and `account signing-limits`, before the bank is funded."

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.founding.exchange import find_files_by_format, write_document
+from tallystick.cli.founding.exchange import find_files_by_format, publish_document
 from tallystick.cli.founding.options import Exchange, Folder, PasswordFile, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
@@ -135,7 +135,7 @@ def write_charter(
         exchange.mkdir(parents=True, exist_ok=True)
         if file.exists() or find_files_by_format(exchange, "charter"):
             raise OperationalError(f"{exchange} already has a charter; specify a new folder")
-        write_document(file, charter)
+        publish_document(file, charter)
     document = {
         "file": str(file),
         "fingerprint": format_fingerprint(charter.digest),
@@ -209,7 +209,7 @@ def countersign(
             founding=founding.digest,
             signatures=signatures,
         )
-        write_document(file, countersignature)
+        publish_document(file, countersignature)
     next_step = f"Send {file} to every party. Each then runs `tallystick network launch`."
     print_result(as_json, build_founding_document(founding) | {"file": str(file)}, next_step)
 

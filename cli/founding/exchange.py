@@ -6,6 +6,8 @@ a compared fingerprint.
 """
 
 import re
+import secrets
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -24,13 +26,23 @@ _HEAD_BYTES: Final = 512
 _T = TypeVar("_T", bound=Struct)
 
 
-def find_files_by_format(folder: Path, kind: str) -> list[Path]:
-    """Return the files in `folder` whose format is `tallystick/KIND`."""
-    return [
-        path
-        for path in sorted(folder.iterdir())
-        if not path.name.startswith(".") and path.is_file() and has_format(path, kind)
-    ]
+def find_files_by_format(
+    folder: Path, kind: str, warn: Callable[[str], None] | None = None
+) -> list[Path]:
+    """Return the files in `folder` whose format is `tallystick/KIND`.
+
+    An unreadable file raises `OSError`. With `warn`, it is reported and skipped instead.
+    """
+    paths = []
+    for path in sorted(folder.iterdir()):
+        try:
+            if not path.name.startswith(".") and path.is_file() and has_format(path, kind):
+                paths.append(path)
+        except OSError as error:
+            if warn is None:
+                raise
+            warn(f"{path} was ignored: {error.strerror}")
+    return paths
 
 
 def has_format(path: Path, kind: str) -> bool:
@@ -47,6 +59,33 @@ def read_document(path: Path, struct_type: type[_T], description: str) -> _T:
         return json_codec.from_json(content, struct_type, FILE_BYTES_MAX)
     except Refused as error:
         raise OperationalError(f"{path} is not {description}: {error.detail or error}") from None
+
+
+def publish_file(path: Path, content: bytes) -> None:
+    """Write a file in the shared folder, replacing whatever has its name.
+
+    Another party may have put a link there, which `write_output` would follow to a key file.
+    """
+    temp_path = path.with_name(f".{secrets.token_hex(16)}.new")
+    write_output(temp_path, content, replace=False)
+    try:
+        temp_path.replace(path)
+    finally:
+        temp_path.unlink(missing_ok=True)
+
+
+def publish_document(path: Path, document: Struct) -> None:
+    publish_file(path, json_codec.to_json(document))
+
+
+def is_published(path: Path, content: bytes) -> bool:
+    """Return whether `path` is a regular file with this content."""
+    try:
+        if path.is_symlink() or not path.is_file():
+            return False
+        return path.stat().st_size == len(content) and path.read_bytes() == content
+    except OSError:
+        return False
 
 
 def write_document(path: Path, document: Struct, *, private: bool = False) -> None:

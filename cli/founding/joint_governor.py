@@ -17,7 +17,7 @@ from nacl.public import PrivateKey, PublicKey, SealedBox
 
 from tallystick.cli.founding.assembly import Founding
 from tallystick.cli.founding.charter import GOVERNOR
-from tallystick.cli.founding.exchange import find_files_by_format, read_document, write_document
+from tallystick.cli.founding.exchange import find_files_by_format, publish_document, read_document
 from tallystick.cli.founding.party_folder import KeySigner, PartyFolder, sign_digest
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
@@ -63,7 +63,7 @@ class KeyHolder:
             if descriptor.encryption_key is not None
         )
         proposal = Proposal("tallystick/governor-proposal", 1, sealed)
-        write_document(self.exchange / "governor-proposal.json", proposal)
+        publish_document(self.exchange / "governor-proposal.json", proposal)
 
     def read_proposal(self, wallet: Wallet) -> list[Approval]:
         """Return the transactions of the coordinator's latest proposal, if there is one."""
@@ -80,7 +80,9 @@ class KeyHolder:
         if unsigned:
             signatures = tuple(sign_digest(entry.digest, [self.signer])[0] for entry in proposal)
             document = HolderSignatures("tallystick/governor-signatures", 1, signatures)
-            write_document(self.exchange / f"{self.folder.name}.governor-signatures.json", document)
+            publish_document(
+                self.exchange / f"{self.folder.name}.governor-signatures.json", document
+            )
         return bool(proposal)
 
     def add_published_signatures(self, proposal: Sequence[Approval]) -> list[Approval]:

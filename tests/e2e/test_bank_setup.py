@@ -4,6 +4,7 @@
 The tests run in order, because each continues from the state that the previous one left.
 """
 
+import asyncio
 import json
 import shutil
 import ssl
@@ -29,6 +30,7 @@ from tallystick.services.fraud.config import load_config as load_fraud_config
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.services.iso.config import load_config as load_gateway_config
+from tallystick.services.personal_data.payee_entry import bic_identifier, build_payee
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tests.e2e.ceremony import Ceremony, wait_until
@@ -267,6 +269,16 @@ def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(banks) -> 
     alpha, beta = banks
     original = beta.public_file.read_text()
     alpha.edit("# banks = [", "banks = [")
+
+    async def plan_with_listed_bic():
+        async with setup_run.open_setup(alpha.folder, None, print) as setup:
+            store = setup._store
+            await store.replace_payees((), [build_payee("Third Bank", b"3" * 20, bic="BANKFRPP")])
+            plan = await setup.plan()
+            await store.replace_payees(await store.find_payees(bic_identifier("BANKFRPP")), [])
+            return plan.unsigned, plan.missing_banks
+
+    assert asyncio.run(plan_with_listed_bic()) == ([], ["beta"])
     beta.public_file.write_text(original.replace("BANKFRPP", "BANKITMM"))
     report = alpha.set_up(code=3)
     assert report["missing_banks"] == ["beta"]
@@ -282,6 +294,15 @@ def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(banks) -> 
         "issue", impostor, "1", "EUR", "--network", alpha.folder, "--as", "issuer", code=2
     )
     assert "is the file of beta" in refusal.output
+
+
+def test_tokens_stay_revocable_after_the_state_file_is_lost(banks) -> None:
+    alpha, _ = banks
+    state_file = alpha.folder / "setup-state.json"
+    token_ids = json.loads(state_file.read_text())["token_ids"]
+    state_file.unlink()
+    assert "setup-state.json was lost" in alpha.set_up()["warnings"][0]
+    assert json.loads(state_file.read_text())["token_ids"] == token_ids
 
 
 def test_daily_work_needs_no_root_key(banks) -> None:

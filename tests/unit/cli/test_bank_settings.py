@@ -12,6 +12,7 @@ from tallystick.cli.bank.setup_approval import SetupApproval, Step
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.transactions import Appoint
 from tallystick.server.config import ConfigError
 from tallystick.services.iso.interbank.bank_file import BankFile, sign_bank_file, verify_bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
@@ -233,6 +234,14 @@ def test_new_plan_keeps_only_signatures_that_still_apply(tmp_path, key, now_ms, 
     plan.adopt_signatures(SetupApproval.read(tmp_path / "file", DIGESTER), now_ms)
     assert plan.steps[0].approval.missing == missing
     assert plan.bank_file_missing == 0
+
+
+def test_signer_is_told_that_an_appointment_ends_dual_approval() -> None:
+    envelope = tx_builder.build_envelope(TERMS, ROOT, b"1" * 32, NOW_MS, None)
+    appointment = Appoint(*envelope, (b"1" * 20,), (), bytes(32))
+    step = Step(approvals.create_approval(appointment, DIGESTER, (ANNA.key,), 1))
+    lines = SetupApproval(DIGESTER, [step]).describe(None)
+    assert "  ONE reviewer can release any payment" in lines
 
 
 def test_approval_file_cannot_carry_a_payment(tmp_path) -> None:
