@@ -362,7 +362,8 @@ class ScoreRequestHandler:
             payer = payments[digest].account
             scored_payment = scores.get(digest)
             if screening_results is not None:
-                is_monitored = account_info[payer].bank in self._monitor.active
+                bank = account_info[payer].bank
+                is_monitored = customers is not None and bank in self._monitor.active
                 monitoring_result = digest in held_digests or (False if is_monitored else None)
                 until_ms = payments[digest].valid_until_ms
                 screening = screening_results.get(digest)

@@ -9,6 +9,7 @@ from sqlalchemy import select
 from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.compliance.alerts.store import AlertSource, NewAlert, raise_alerts
 from tallystick.services.books.compliance.cases import sheets
 from tallystick.services.books.compliance.cases.actions import CaseAction, CaseChange, change_case
@@ -17,6 +18,7 @@ from tallystick.services.books.compliance.cases.export_verification import verif
 from tallystick.services.books.compliance.cases.queries import load_case_file
 from tallystick.services.books.compliance.cases.views import CaseOutcome
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
+from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.monitoring.backtest import Backtest, replay_ledger
 from tallystick.services.iso.messages.customer_limits import CustomerLimit, LimitTable
@@ -142,6 +144,15 @@ async def test_limit_holds_payment_on_the_ledger_and_tells_officers_why(bank):
     assert details.customer_name == ERIKA[0]
     assert details.reasons == ("Sent in 24 hours: 101.00 USD (limit: 100.00 USD)",)
     assert await bank.check(make_order(MAX, 31)._replace(may_hold=False)) == ["AM14"]
+
+
+async def test_limit_holds_payment_if_its_customer_cannot_be_read(bank, monkeypatch):
+    def fail(*_):
+        raise OperationalError("the database is unavailable")
+
+    bank.set_limits(CustomerLimit("USD", "100", action="hold"))
+    monkeypatch.setattr(score_requests, "CustomerLookup", fail)
+    assert await bank.pay(make_order(ERIKA, 101)) == [HELD]
 
 
 async def test_limit_rejects_if_payment_could_settle_without_the_fraud_service(database, tmp_path):
