@@ -218,6 +218,26 @@ def test_declined_file_is_prepared_again_only_if_corrected_or_asked(treasury: Tr
     treasury.run("ben", "approval", "approve", corrected)
 
 
+def test_listed_or_declined_file_is_not_paid_once_it_is_within_the_limits(
+    treasury: Treasury,
+) -> None:
+    def set_limit(per_payment: str) -> None:
+        change = treasury.prepare("account", "set-signing-limits", "USD", per_payment, "1000")
+        treasury.run("ben", "approval", "approve", change)
+
+    before_minor = treasury.balance_minor()
+    file = write_payment_file(treasury, "bonus.csv", {"bonus": "101.00"})
+    batch = prepare_file(treasury, file)
+    set_limit("200")
+    try:
+        assert prepare_file(treasury, file) == batch
+        treasury.run("ben", "approval", "decline", batch, "--reason", "No", has_key=False)
+        assert "ben declined the file" in treasury.run("anna", "pay", "--file", file, code=4)
+    finally:
+        set_limit("100")
+    assert treasury.balance_minor() == before_minor
+
+
 def test_file_within_the_signing_limits_needs_no_approval(treasury: Treasury) -> None:
     file = write_payment_file(treasury, "small.csv", {"small-1": "1.00", "small-2": "2.00"})
     assert re.search(r"settled +2", treasury.run("anna", "pay", "--file", file))

@@ -208,7 +208,7 @@ def list_values(history: History, troubled: History) -> dict[str, Sequence[objec
         **dict.fromkeys(("judged", "ended", "grouped"), ("true",)),
         **dict.fromkeys(("amount_min", "amount_max"), (190_000_00,)),
         **dict.fromkeys(("user", "owner"), (VIEWER,)),
-        "id": [outcome.id.hex() for outcome in outcomes],
+        **dict.fromkeys(("id", "payment_id"), tuple(outcome.id.hex() for outcome in outcomes)),
         "body_id": [outcome.body_id.hex() for outcome in outcomes],
         "opened": [*places, *(f"{height}-{index}" for height in heights for index in (3, 4))],
         "after": [0, places[0]],

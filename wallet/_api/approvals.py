@@ -11,6 +11,7 @@ from typing import Final
 from msgspec import structs
 
 from tallystick.network.proofs.payment_refs import get_payment_reference, is_marker
+from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
@@ -93,7 +94,12 @@ class ApprovalsMixin(WalletBase):
         return approval
 
     async def list_approvals(
-        self, *, ended: bool = False, limit: int = 100, grouped: bool = False
+        self,
+        *,
+        ended: bool = False,
+        limit: int = 100,
+        grouped: bool = False,
+        payment: tuple[AccountId, PaymentId] | None = None,
     ) -> list[ListedApproval]:
         """List the approvals of the token's bank, or of the accounts that it is bound to.
 
@@ -101,6 +107,7 @@ class ApprovalsMixin(WalletBase):
             ended: List those that no longer accept signatures, instead of the open ones.
             limit: The maximum number of approvals.
             grouped: List only the last approval of each batch, with `batch_size`.
+            payment: List only the approvals of this account's transaction with this id.
 
         Returns:
             The approvals, newest first.
@@ -110,7 +117,7 @@ class ApprovalsMixin(WalletBase):
             Denied: The token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
-        return await self._approvals.fetch_approvals(ended, limit, grouped)
+        return await self._approvals.fetch_approvals(ended, limit, grouped, payment)
 
     async def fetch_approval(self, approval_id: str) -> ListedApproval:
         """Return one approval.

@@ -181,18 +181,24 @@ class ApprovalsClient:
         self._books, self._digester = books, digester
 
     async def fetch_approvals(
-        self, ended: bool, limit: int, grouped: bool = False
+        self,
+        ended: bool,
+        limit: int,
+        grouped: bool = False,
+        payment: tuple[AccountId, PaymentId] | None = None,
     ) -> list[ListedApproval]:
         """Return up to `limit` approvals, newest first."""
         approvals: list[ListedApproval] = []
         query = {"ended": "true" if ended else "false"}
         if grouped:
             query["grouped"] = "true"
+        if payment is not None:
+            query |= {"account": payment[0].hex(), "payment_id": payment[1].hex()}
         for _ in range(limit):
             try:
                 page = await self._request(f"/v1/approvals?{urlencode(query)}", _ApprovalPage)
             except NotAccepted:
-                if not grouped:
+                if not grouped or payment is not None:
                     raise
                 return await self.fetch_approvals(ended, limit)  # an earlier release has no batches
             approvals += map(self._verify_approval, page.approvals)

@@ -3,10 +3,14 @@
 The file is not split by the signing limits: the approver sees and signs every unpaid line. The
 journal records none of them, so a declined file can be corrected and keep its ids. The books
 service detects lines that are listed already.
+
+A file that is listed or was declined stays with the approvers, even if one key may pay it by now.
 """
 
 from collections import Counter, defaultdict
 from collections.abc import Sequence
+from contextlib import suppress
+from itertools import product
 
 from tallystick.cli.pay.payment_file.lines import build_holdable_payment, build_transfer
 from tallystick.cli.pay.payment_file.options import FileJob
@@ -20,6 +24,7 @@ from tallystick.wallet.core.signed_transaction import build_reference
 from tallystick.wallet.errors import (
     BadFile,
     DecisionUnknown,
+    Denied,
     NotAccepted,
     OutcomeUnknown,
     WalletError,
@@ -53,8 +58,10 @@ async def _needs_approval(wallet: Wallet, account: AccountId, lines: Sequence[Li
         if (await wallet.balance(account)).threshold == 1:
             return False
         limits = {limit.asset: limit for limit in await wallet.signing_limits(account)}
+    except Denied:
+        return False  # the token cannot prepare approvals either
     except WalletError:
-        return False  # the ledger refuses a missing signature anyway
+        return await _is_with_approvers(wallet, account, lines)
     totals = Counter[str]()
     for line in lines:
         totals[line.asset] += line.amount_minor
@@ -65,6 +72,19 @@ async def _needs_approval(wallet: Wallet, account: AccountId, lines: Sequence[Li
             or totals[line.asset] > limit.remaining.scaleb(decimals)
         ):
             return True
+    return await _is_with_approvers(wallet, account, lines)
+
+
+async def _is_with_approvers(wallet: Wallet, account: AccountId, lines: Sequence[Line]) -> bool:
+    """Return whether the first or the last line is in a file that is listed or was declined.
+
+    If the books service cannot say, the key pays what its signing limits allow.
+    """
+    with suppress(WalletError):
+        for id_, ended in product({lines[0].id, lines[-1].id}, (False, True)):
+            for latest in await wallet.list_approvals(ended=ended, limit=1, payment=(account, id_)):
+                if latest.file_name and latest.state in ("waiting", "approved", "declined"):
+                    return True
     return False
 
 

@@ -83,6 +83,7 @@ _QUERY: Final[Mapping[str, str | tuple[str, ...]]] = {
     "older_than": _PAYEE,
     "ended": "^(true|false)$",
     "grouped": "^(true|false)$",
+    "payment_id": "^[0-9a-fA-F]{64}$",
     "judged": "^(true|false)$",
     "order": "^(newest|oldest)$",
     "receipts": "^(true|false)$",

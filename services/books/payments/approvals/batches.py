@@ -212,6 +212,7 @@ def _check_against_history(
     vault = require_present(snapshot.vault, "approvals require the key database")
     earlier = _load_earlier_approvals(snapshot.connection, vault, lines)
     if (batch := _find_live_batch(earlier, lines, now_ms)) is not None:
+        _refuse_removed_lines(snapshot, viewer, batch, lines, now_ms)
         return batch
     if not options.again and (batch := _find_declined_batch(snapshot.connection, earlier, lines)):
         return batch
@@ -258,6 +259,21 @@ def _find_live_batch(
                 "this file. Decline it first, or remove its lines from the file",
             )
     return None
+
+
+def _refuse_removed_lines(
+    snapshot: ReadSnapshot, viewer: Viewer, batch: bytes, lines: Sequence[NewLine], now_ms: int
+) -> None:
+    """Refuse a file that lacks a waiting line of its batch, which an approver would still pay."""
+    ids = {line.transaction.id for line in lines}
+    for view in get_batch(snapshot, viewer, batch.hex(), now_ms):
+        line = view.stored.line
+        if line and view.state is ApprovalState.WAITING and view.stored.transaction.id not in ids:
+            raise Refused(
+                RejectReason.BAD_FIELD,
+                f"Approval {batch.hex()[:16]} has these payments, and also {line.id_text!r}, which "
+                "this file lacks. Decline it first, or approving it pays that line too.",
+            )
 
 
 def _find_declined_batch(

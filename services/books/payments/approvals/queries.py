@@ -121,10 +121,13 @@ def list_approvals(
     cursor: int | None,
     now_ms: int,
     is_grouped: bool = False,
+    account: bytes | None = None,
+    payment_id: bytes | None = None,
 ) -> ApprovalPage:
     """Return a page of the approvals that still lack signatures, or of all the others.
 
-    If `is_grouped`, a batch is represented by its last approval.
+    If `is_grouped`, a batch is represented by its last approval. `account` and `payment_id` filter
+    by the transaction's sender and id.
     """
 
     def is_listed(open_until_ms: ColumnElement[int]) -> ColumnElement[bool]:
@@ -139,6 +142,10 @@ def list_approvals(
             is_listed(others.open_until_ms),
         )
         query = query.where(~later.exists())
+    if account is not None:
+        query = query.where(columns.account == account)
+    if payment_id is not None:
+        query = query.where(columns.id == payment_id)
     if cursor is not None:
         query = query.where(columns.number < cursor)
     rows = snapshot.connection.execute(

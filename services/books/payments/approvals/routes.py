@@ -17,7 +17,11 @@ from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
-from tallystick.services.books.api.query_parameters import parse_int_param
+from tallystick.services.books.api.query_parameters import (
+    parse_account_param,
+    parse_digest_param,
+    parse_int_param,
+)
 from tallystick.services.books.api.request_bodies import parse_json_body
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
@@ -133,6 +137,8 @@ ROUTES: Final = BooksRouteTable(refusals=LOOKUP_REFUSALS)
     query={
         "ended": "true to list the approvals that no longer accept signatures.",
         "grouped": "true to list only the last approval of each batch.",
+        "account": "List only this account's approvals.",
+        "payment_id": "List only the approvals of transactions with this id, in hex.",
         "cursor": "The value of `next` in the previous page.",
     },
     refusals=SEARCH_REFUSALS,
@@ -148,7 +154,11 @@ async def get_approvals(request: web.Request) -> PageOfApprovals:
     is_open = query.get("ended") != "true"
     now_ms = request.app[BOOKS].now_ms()
     viewer, is_grouped = get_viewer(request), query.get("grouped") == "true"
-    page = await run_query(request, list_approvals, viewer, is_open, cursor, now_ms, is_grouped)
+    account = parse_account_param(query["account"]) if "account" in query else None
+    id_ = parse_digest_param(query["payment_id"], "payment_id") if "payment_id" in query else None
+    page = await run_query(
+        request, list_approvals, viewer, is_open, cursor, now_ms, is_grouped, account, id_
+    )
     return PageOfApprovals(
         approvals=[serialize_approval(view) for view in page.approvals],
         next=None if page.next is None else str(page.next),

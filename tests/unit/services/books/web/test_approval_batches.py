@@ -125,6 +125,7 @@ def test_lines_that_are_listed_or_paid_are_not_prepared_twice(bank: ApprovingBan
     for ids, amount_minor, message in (
         (("007", "b", "c"), 100, f"Line 2: approval {batch[:16]} has the id '007'"),
         (("007", "b"), 101, "differs from this file"),
+        (("007",), 100, "also 'b', which this file lacks"),
         (("c", "0042"), 100, "has used the id '0042'"),
         (("7",), 100, "was '007'"),
         (("42",), 100, "was '0042'"),
