@@ -58,9 +58,10 @@ HEAVY_E2E_TESTS = tuple(
 )
 """End-to-end tests that put their network under load, and therefore run one at a time."""
 PRODUCTION_TESTS = "tests/production"
-"""Tests that share one costly network, and thus a process. They wait for minutes, so they do not
-occupy a slot.
+"""Tests that share one costly network per form. No other servers run beside them, because a
+payment is held if screening takes more than two seconds.
 """
+PRODUCTION_FORMS = ("ordinary", "confidential")
 SERVICES = "tests/services"
 """Tests that need brokers, identity providers and other servers, which the first run installs."""
 APPLICATION_TESTS = ("tests/unit/services", "tests/unit/cli", "tests/unit/wallet")
@@ -112,10 +113,16 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool) -> Plan:
         *_split_into_stages(list_test_files(E2E_TESTS, HEAVY_E2E_TESTS), pytest_args),
         *unit[2:],
     )
-    if production_files := list_test_files([PRODUCTION_TESTS]):
-        production = build_pytest_stage("production", *production_files, *pytest_args)
-        background = (production, *background)
-    return Plan(queue, background, SLOTS)
+    production = tuple(
+        build_pytest_stage(
+            f"production, {form}",
+            PRODUCTION_TESTS,
+            *pytest_args,
+            launcher=("env", f"TALLYSTICK_TEST_FORM={form}"),
+        )
+        for form in PRODUCTION_FORMS
+    )
+    return Plan(queue, background, SLOTS, before_queue=production)
 
 
 def list_compatibility_checks() -> list[Stage]:

@@ -35,6 +35,8 @@ class Plan:
     background: tuple[Stage, ...] = ()
     slots: int = 1
     """With one slot, the output of the queued stages is shown while they run."""
+    before_queue: tuple[Stage, ...] = ()
+    """Stages that use the slots first. The queue starts when all of them have ended."""
 
 
 class StageResult(NamedTuple):
@@ -87,7 +89,7 @@ class _RunningStage:
 
 def run_plan(plan: Plan) -> list[StageResult]:
     """Run all stages, print the output of each when it ends, and return the results."""
-    started_s, queue = time.monotonic(), deque(plan.queue)
+    started_s, queue, later = time.monotonic(), deque(plan.before_queue), plan.queue
     background = sorted(plan.background, key=lambda stage: not stage.is_pytest)
     worker_count = plan.slots + sum(stage.is_pytest for stage in background)
     running: dict[int, _RunningStage] = {}
@@ -107,7 +109,9 @@ def run_plan(plan: Plan) -> list[StageResult]:
     try:
         for slot, stage in enumerate(background, plan.slots):
             start(stage, slot)
-        while queue or running:
+        while queue or later or running:
+            if not queue and all(slot >= plan.slots for slot in running):
+                queue, later = deque(later), ()
             for slot in range(plan.slots):
                 if queue and slot not in running:
                     start(queue.popleft(), slot)

@@ -2,6 +2,7 @@
 
 The lifecycle histories are played first, and are read last, when their blocks have been pruned. The
 other tests run in between. With TALLYSTICK_TEST_PRUNING=no, nothing waits for pruning.
+TALLYSTICK_TEST_FORM selects one form, so that two processes can share the work.
 """
 
 import os
@@ -20,12 +21,14 @@ pytest.register_assert_rewrite(
 
 from localnet.consortium import Consortium  # noqa: E402
 from localnet.production import PRUNING_VALIDITY_S, ProductionNetwork  # noqa: E402
+from stage_plans import PRODUCTION_FORMS  # noqa: E402
 from tests.fork_server import ForkServer  # noqa: E402
 from tests.lifecycle.conformance import extend_timeouts  # noqa: E402
 from tests.lifecycle.harness import LifecycleHarness  # noqa: E402
 from tests.production.lifecycle_run import play_histories, start_webhook_receiver  # noqa: E402
 
-FORMS = ("ordinary", "confidential")
+FORMS = PRODUCTION_FORMS
+ONLY_FORM = os.environ.get("TALLYSTICK_TEST_FORM")
 WAITS_FOR_PRUNING = os.environ.get("TALLYSTICK_TEST_PRUNING") != "no"
 TIMEOUT_S = 2_400
 """The first test of each form also founds the network, and waits until it has pruned."""
@@ -50,6 +53,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
     for index, item in zip(positions, own_items, strict=True):
         item.add_marker(pytest.mark.timeout(TIMEOUT_S))
         items[index] = item
+    if ONLY_FORM:
+        omitted = {item for item in own_items if get_form(item) != ONLY_FORM}
+        items[:] = [item for item in items if item not in omitted]
 
 
 def get_form(item: pytest.Item) -> str:

@@ -15,7 +15,8 @@ def build_stage(name, code, is_pytest=False):
 
 def test_full_run_has_every_test_file_exactly_once():
     plan = stage_plans.plan_full_run([], with_e2e=True)
-    stages = [stage for stage in (*plan.queue, *plan.background) if stage.is_pytest]
+    one_form = plan.before_queue[0]  # the forms of the production network share their files
+    stages = [stage for stage in (one_form, *plan.queue, *plan.background) if stage.is_pytest]
     paths = [ROOT / word for stage in stages for word in stage.command if word.startswith("tests")]
     assert [path for path in paths if not path.exists()] == []
     planned = [file for path in paths for file in (path.rglob("*.py") if path.is_dir() else [path])]
@@ -55,3 +56,12 @@ def test_concurrent_stages_are_different_workers(tmp_path):
     results = run_plan(Plan(queue=(stage,) * 4, background=(stage,), slots=2))
     assert len(results) == 5
     assert {result.output for result in results} == {"gw0 3\n", "gw1 3\n", "gw2 3\n"}
+
+
+def test_queue_starts_after_the_stages_before_it(tmp_path):
+    marker = str(tmp_path / "ended")
+    slow = build_stage("slow", f"import time; time.sleep(0.5); open({marker!r}, 'w').close()")
+    queued = build_stage("queued", f"open({marker!r}).close()")
+    results = run_plan(Plan((queued,), slots=3, before_queue=(build_stage("quick", ""), slow)))
+    assert sorted(result.stage.name for result in results) == ["queued", "quick", "slow"]
+    assert not any(result.has_failed for result in results)

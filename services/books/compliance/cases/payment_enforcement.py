@@ -219,7 +219,9 @@ def _read_return_outcome(
     return "failed" if is_id_used else "unordered"
 
 
-def _load_outcomes(snapshot: ReadSnapshot, condition: ColumnElement[bool]) -> Sequence[Row[Any]]:
+def _load_outcomes(
+    snapshot: ReadSnapshot, condition: ColumnElement[bool]
+) -> Sequence[Row[*tuple[Any, ...]]]:
     """Return the rows of `payments` that meet a condition, in ledger order."""
     tables = snapshot.tables
     payments, accounts, assets = tables.payments.c, tables.accounts.c, tables.assets.c
