@@ -74,16 +74,16 @@ def attach_later_statuses(
     withheld_keys = {key for key, own in progress.items() if own.delivery is Delivery.WITHHELD}
 
     def choose_status(payment: IndexedPayment) -> LaterStatus | None:
-        if own_reversals := reversals.get((payment.place, payment.leg)):
-            reversed_minor = sum(reversal.amount_minor for reversal in own_reversals)
-            is_whole = reversed_minor >= (payment.asked_minor or 0)
-            if any(reversal.is_return for reversal in own_reversals):
-                return LaterStatus.RETURNED if is_whole else LaterStatus.PARTLY_RETURNED
+        own_reversals = reversals.get((payment.place, payment.leg), ())
+        reversed_minor = sum(reversal.amount_minor for reversal in own_reversals)
+        is_whole = bool(own_reversals) and reversed_minor >= (payment.asked_minor or 0)
+        if not is_whole and incoming_keys.get(payment.place) in withheld_keys:
+            return LaterStatus.NOT_DELIVERED
+        if any(reversal.is_return for reversal in own_reversals):
+            return LaterStatus.RETURNED if is_whole else LaterStatus.PARTLY_RETURNED
+        if own_reversals:
             return LaterStatus.REFUNDED if is_whole else LaterStatus.PARTLY_REFUNDED
-        if payment.place in paused_places:
-            return LaterStatus.UNDER_REVIEW
-        is_withheld = incoming_keys.get(payment.place) in withheld_keys
-        return LaterStatus.NOT_DELIVERED if is_withheld else None
+        return LaterStatus.UNDER_REVIEW if payment.place in paused_places else None
 
     return tuple(
         payment
