@@ -324,7 +324,7 @@ class ProductionBank:
         options = "--key", signer.key.hex(), "--tier", "1", "--as", "account-opener"
         account: str = self.query("account", "open", *options)["opened"]
         self.wait_for_books()
-        self.run("payees", "add", name, account, f"--iban={iban}", "--additional", "--as=hub")
+        self.run("payees", "add", name, account, f"--iban={iban}", "--additional", "--as=payees")
         return account, signer
 
     def wait_for_books(self) -> None:
