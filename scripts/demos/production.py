@@ -183,8 +183,10 @@ class ProductionDemo(production_day.ProductionDay):
         return wait_until(list_credits, f"{bank.name} did not receive what was paid to it", BUSY_S)
 
     def check_banks(self) -> None:
-        self.console.begin_chapter("Check both banks")
+        self.console.begin_chapter("Back up and check both banks")
         for bank in self.production.banks:
+            self.console.print_command(f"{bank.name}$ tallystick bank backup --to … --keys-to …")
+            bank.back_up()
             self.console.print_command(f"{bank.name}$ tallystick bank check")
             self.console.print_output(bank.check())
         self.console.print_success("neither bank has an error")

@@ -336,6 +336,11 @@ class ProductionBank:
 
         wait_until(has_indexed, f"the books of {self.name} lack block {height}", BUSY_S)
 
+    def back_up(self) -> None:
+        """Run `bank backup`, without which `bank check` reports an error."""
+        backups = self.folder.parent / "backups" / self.name
+        self.run("bank", "backup", f"--to={backups / 'data'}", f"--keys-to={backups / 'keys'}")
+
     def check(self, *options: str) -> str:
         """Return the output of `bank check`. Raise `ScriptError` if it keeps finding an error.
 

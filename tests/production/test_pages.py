@@ -49,7 +49,7 @@ def test_both_banks_see_a_gateway_payment_and_their_money(production: Production
         assert "Waiting for" not in timeline
 
         payments = user.open("/payments").text
-        assert payments.count(order.uetr[:8]) == 1
+        assert payments.count(f"UETR {order.uetr[:8]}") == 1
         assert "731.19 EUR Settled Edda Vossberg" in payments
 
         treasury = user.open("/").text

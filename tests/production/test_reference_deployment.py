@@ -133,8 +133,7 @@ def fetch_appointment(bank: ProductionBank) -> bytes:
 
 def test_bank_check_finds_no_error(production: ProductionNetwork) -> None:
     for bank in production.banks:
-        backups = bank.folder.parent / "backups" / bank.name
-        bank.run("bank", "backup", f"--to={backups / 'data'}", f"--keys-to={backups / 'keys'}")
+        bank.back_up()
         report = json.loads(bank.check("--json"))
         assert [entry for entry in report["findings"] if entry["severity"] == "error"] == []
         assert report["can"] == dict.fromkeys(
