@@ -91,6 +91,8 @@ class HubSender(Sender):
         issuer = harness.get_role_wallet(ISSUER, "issuer")
         if missing := history.funds - self._fetch_balance():
             assert issuer.issue(self.account.id, format_decimal(missing), ASSET)
+        if "offset" in history.actions:  # The queued payment could expire during offline signing.
+            harness.sites[PAYEE_BANK].appoint_settlement_account(payment.payees[0].id)
         for action in history.before:
             perform_action(harness, action, self, payment)
         harness.wait_for_ledger()
