@@ -16,7 +16,8 @@ HUB_HISTORIES = list(filter(HubSender.supports, PLAYABLE_HISTORIES))
 BETWEEN_BANKS = [
     row for row in PLAYABLE_HISTORIES if row.order.kind not in ("seizure", "redemption")
 ]
-RECEIPT_READERS = ("http_node_transaction", "python_verifier", "javascript_verifier")
+RECEIPT_READERS = ("python_verifier", "javascript_verifier")
+"""These read the books. A node that has pruned a payment no longer knows who its payee was."""
 PAYMENT_READERS = ("http_books_payment", "web3_receipt", "payment_page")
 """On any network, these show the payee's bank only the payments that settled."""
 
