@@ -103,7 +103,8 @@ async def _check_network(context: SetupContext) -> list[str]:
         level = (await wallet.level()).level
         roles = await list_roles(context)
     except WalletError as error:
-        context.file.report("network", f"{error.message} Start the node with `network launch`.")
+        cause = error.message.rstrip(".")
+        context.file.report("network", f"{cause}. Start the node with `network launch`.")
         context.file.raise_problems()
         raise
     if level < LEVEL_MIN:

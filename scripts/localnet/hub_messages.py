@@ -123,14 +123,13 @@ def render_status_request(order: Order) -> str:
     )
 
 
-def render_report_request(message_id: str, bic: str, account: str, kind: str, day: date) -> str:
-    """Return a camt.060 for a ledger account, which is given in hex."""
+def render_report_request(message_id: str, bic: str, kind: str, day: date) -> str:
+    """Return a camt.060 that names no account, and so asks for the settlement account."""
     return _render_document(
         "camt.060.001.05",
         "AcctRptgReq",
         f"<GrpHdr><MsgId>{message_id}</MsgId>{_render_time()}</GrpHdr>"
         f"<RptgReq><ReqdMsgNmId>{kind}</ReqdMsgNmId>"
-        f"<Acct><Id><Othr><Id>settlement</Id></Othr></Id><Prxy><Id>{account}</Id></Prxy></Acct>"
         f"<AcctOwnr>{_render_agent('Agt', bic)}</AcctOwnr>"
         f"<RptgPrd><FrToDt><FrDt>{day}</FrDt><ToDt>{day}</ToDt></FrToDt><Tp>ALLL</Tp></RptgPrd>"
         "</RptgReq>",

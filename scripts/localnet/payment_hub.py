@@ -97,8 +97,6 @@ class PaymentHub:
     bic: str
     folder: Path
     """The gateway's message folder."""
-    account: str = ""
-    """The settlement account, in hex."""
     business_date: date | None = None
     """The value date of all payments. By default, it is the current date."""
     orders: list[Order] = field(default_factory=list)
@@ -162,9 +160,7 @@ class PaymentHub:
         """Send a camt.060 for the day's camt.052 or camt.053, and return the report."""
         message_id = hub_messages.generate_message_id()
         self.submit(
-            hub_messages.render_report_request(
-                message_id, self.bic, self.account, kind, self._get_date()
-            )
+            hub_messages.render_report_request(message_id, self.bic, kind, self._get_date())
         )
 
         def find_pages() -> list[Message]:

@@ -263,7 +263,6 @@ class ProductionBank:
             result = json.loads(output)
             if result["status"] == "complete":
                 self.accounts = result["accounts"]
-                self.hub.account = self.settlement_account
                 return file_count
             if result["status"] == "awaiting_banks":
                 continue

@@ -1,7 +1,7 @@
 """Answers a camt.060 with the requested reports, or with an admi.002 that explains the error.
 
-Only this bank's accounts are reported. A request without an account refers to the bank's root
-account. `account_reports` produces the content.
+Only this bank's accounts are reported. A request without an account refers to the bank's
+settlement account, or to its root account if it has none. `account_reports` produces the content.
 """
 
 from collections.abc import AsyncIterator, Sequence
@@ -23,11 +23,12 @@ from tallystick.network.iso20022.values import Account, AskedReport, ReportReque
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.iso.reports.account_ids import (
-    parse_short_account_number,
-    short_account_number,
+from tallystick.services.books.queries.bank_accounts import (
+    derive_root_account,
+    get_settlement_accounts,
 )
+from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.iso.reports.account_ids import parse_short_account_number
 from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
 
 DAYS_MAX: Final = 366
@@ -151,7 +152,8 @@ def _resolve_account(
 ) -> bytes:
     """Resolve a requested account of this bank by IBAN or number, short number, or ledger alias."""
     if requested is None:
-        return parse_short_account_number(snapshot, short_account_number(reporter.bank, 0)) or b""
+        root_account = derive_root_account(snapshot.genesis, reporter.bank)
+        return get_settlement_accounts(snapshot).get(reporter.bank, root_account)
     account = (
         reporter.known.account(snapshot.connection, requested)
         or parse_short_account_number(snapshot, requested.number or "")
