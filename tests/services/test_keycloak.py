@@ -125,10 +125,9 @@ def test_browser_signs_in_with_second_factor_and_signs_out(
         tab.get_by_role("link", name=f"Sign in with {BANK}").click()
         tab.wait_for_selector("#password")  # the Keycloak session has ended too
         browser.close()
-    # Chromium logs this message when a font loads slowly, as on a busy machine.
-    assert [
-        text for text in console_messages if not text.startswith("Slow network is detected")
-    ] == []
+    # On a busy machine, a font can load slowly, and typing can begin before a field gets the focus.
+    harmless = ("Slow network is detected", "Autofocus processing was blocked")
+    assert [text for text in console_messages if not text.startswith(harmless)] == []
 
 
 def test_sign_in_works_without_browser(keycloak_network: KeycloakNetwork) -> None:
