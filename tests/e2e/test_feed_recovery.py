@@ -2,6 +2,7 @@
 
 import json
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -10,7 +11,7 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.commands import run_documented_command
-from tests.lifecycle.harness import Site
+from tests.security.raw_client import RawHttpsClient
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -37,7 +38,9 @@ def test_restored_books_service_needs_enough_unpruned_validators_to_catch_up(
 ) -> None:
     with running_network(tmp_path / "net", parameters=PARAMETERS, operators=4) as network:
         monkeypatch.chdir(network.folder)
-        books = Site(network, LocalNetwork(network.folder), "bank-b").indexer
+        files = LocalNetwork(network.folder)
+        url, certificate = files.get_endpoint(files.get_books_name("bank-b"))
+        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), BUSY_S)
         scopes = "--scope read:own --scope compliance"
         token = run_documented_command(
             f"tallystick network token . --subject officer --participant bank-b {scopes}"
