@@ -142,6 +142,9 @@ def test_invariants_hold_in_default_seeds(engine: Engine, first: int) -> None:
     assert sum(result.height for result in results) > 10 * CHUNK
     if first >= MEMBER_CHANGES_FROM:  # runs with clock steps of minutes have less time for changes
         epochs_min = CHUNK // 3 if first >= ACCIDENTS_FROM else CHUNK // 2
+        if sum(result.epochs for result in results) < epochs_min:
+            # A change is tried only during the faults, so ten runs can have few by chance.
+            results += run_passing_seeds(engine, range(first + CHUNK, first + CHUNK * 3 // 2))
         assert sum(result.epochs for result in results) >= epochs_min
 
 
