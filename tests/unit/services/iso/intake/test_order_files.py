@@ -45,7 +45,9 @@ def remove_index(connection) -> None:
         for column in ("end_to_end_token", "reference_token"):
             connection.execute(sql(f"DROP INDEX {table}_{column}"))
             connection.execute(sql(f"ALTER TABLE {table} DROP COLUMN {column}"))
-    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'message_search'"))
+    for column in ("screened_ms", "delivered_ms"):
+        connection.execute(sql(f"ALTER TABLE passed_messages DROP COLUMN {column}"))
+    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'delivery_time'"))
     connection.execute(sql("INSERT INTO kept_version VALUES ('iso_gateway'), ('passed1')"))
 
 
