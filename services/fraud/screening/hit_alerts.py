@@ -25,7 +25,9 @@ from tallystick.services.books.compliance.screening.hits import (
 )
 from tallystick.services.books.compliance.screening.requests import (
     discard_clear_results,
+    inbound_message_key,
     split_request_key,
+    withhold_message,
 )
 from tallystick.services.books.compliance.screening.stopped_payments import stop_payment
 from tallystick.services.personal_data.vault import Vault
@@ -106,7 +108,11 @@ def _link_payment(connection: Connection, hit: Hit, finding: Finding, now_ms: in
     if finding.payment is not None:
         if add_blocked_payment(connection, hit.id, finding.payment):
             stop_payment(connection, finding.bank, finding.payment, finding.foreign_payer)
-    elif (key := finding.request_key) is not None:
+            if finding.foreign_payer is not None:
+                key = inbound_message_key(finding.foreign_payer, finding.payment.payment)
+                withhold_message(connection, key, finding.incoming_position)
+    elif finding.request_key is not None:
+        key = finding.request_key
         unsigned = BlockedPayment(key, *split_request_key(key), "", 0, now_ms)
         add_blocked_payment(connection, hit.id, unsigned)
 

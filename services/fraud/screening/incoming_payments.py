@@ -16,6 +16,7 @@ from tallystick.services.books.compliance.screening import requests as screening
 from tallystick.services.books.compliance.screening.hits import (
     BlockedPayment,
     Hit,
+    find_uncleared_hit_ids,
     holds_back_hits,
     list_uncleared_hits,
 )
@@ -24,7 +25,12 @@ from tallystick.services.books.compliance.screening.requests import (
     ScreeningRequest,
     split_request_key,
 )
-from tallystick.services.books.compliance.screening.stopped_payments import find_stopped_payments
+from tallystick.services.books.compliance.screening.stopped_payments import (
+    StoppedPayment,
+    find_stopped_payments,
+    load_payment_hit_states,
+    update_payment,
+)
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -79,7 +85,8 @@ class IncomingScreening:
         if not requests:
             return False
         payments = [_describe_payment(request) for request in requests]
-        vault = self._screener.vault
+        vault, database = self._screener.vault, self._books.database
+        hit_ids = await database.read(_find_account_hit_ids, requests)
         parties = await self._books.run_query(read_payment_parties, vault, bank, payments)
         findings: dict[bytes, list[Finding]] = defaultdict(list)
         for request, request_parties in zip(requests, parties, strict=True):
@@ -90,9 +97,8 @@ class IncomingScreening:
                     findings[request.key].append(Finding(bank, party, matches, request.account))
         matched = [request for request in requests if request.key in findings]
         credits_by_key = await self._books.run_query(_find_credits, matched, self._clock_ms())
-        database = self._books.database
         write = database.write_durably if findings else database.write
-        await write(self._store_results, lists.digest, requests, findings, credits_by_key)
+        await write(self._store_results, lists.digest, requests, hit_ids, findings, credits_by_key)
         return len(requests) >= PAGE_SIZE
 
     def _read_due_requests(self, snapshot: ReadSnapshot, bank: int) -> list[ScreeningRequest]:
@@ -116,15 +122,22 @@ class IncomingScreening:
         connection: Connection,
         lists_digest: bytes,
         requests: Sequence[ScreeningRequest],
+        hit_ids: set[bytes],
         findings: dict[bytes, list[Finding]],
         credits_by_key: dict[bytes, _Credit],
     ) -> None:
-        """Record the hits of the settled payments, and mark the others' messages as clear."""
+        """Record the hits of the settled payments, and mark the others' messages as clear. Store
+        nothing if their accounts have hits besides the `hit_ids` that the screening knew.
+        """
         # The gateway stores an unreadable request again if it can still read the message.
         unreadable_keys = [request.key for request in requests if not request.is_readable]
         screening_requests.delete_requests(connection, unreadable_keys)
         if credits_by_key:  # which orders a new hit and the release of its payment
             lock_access_log_head(connection, requests[0].bank)
+        query = select(REQUESTS.c.key).where(REQUESTS.c.key.in_([item.key for item in requests]))
+        undelivered_keys = set(connection.scalars(query.with_for_update()))
+        if _find_account_hit_ids(connection, requests) - hit_ids:
+            return
         for key, credit in credits_by_key.items():
             statement = update(REQUESTS).filter_by(key=key)
             statement = statement.values(position=credit.position, until_ms=FOREVER_MS)
@@ -137,7 +150,7 @@ class IncomingScreening:
         requests_by_result: dict[bool, list[ScreeningRequest]] = defaultdict(list)
         for request in requests:
             if (payment := stopped.get(split_request_key(request.key))) is not None:
-                is_clear = payment.state == "released"
+                is_clear = request.key in undelivered_keys and _confirm_release(connection, payment)
             else:
                 is_clear = request.key not in findings or request.key in credits_by_key
             requests_by_result[is_clear].append(request)
@@ -168,6 +181,26 @@ async def screen_credited_accounts(screener: Screener, payments: Sequence[Observ
         if findings:
             now_ms = max(payment.time_ms for payment in credits_by_bank[bank])
             await books.database.write_durably(record_findings, screener.vault, findings, now_ms)
+
+
+def _find_account_hit_ids(
+    connection: Connection, requests: Sequence[ScreeningRequest]
+) -> set[bytes]:
+    accounts = {split_request_key(request.key)[0] for request in requests}
+    accounts.update(request.account for request in requests)
+    return find_uncleared_hit_ids(connection, requests[0].bank, accounts)
+
+
+def _confirm_release(connection: Connection, payment: StoppedPayment) -> bool:
+    """Return whether an undelivered payment is released. Hold it again if a hit that had been
+    cleared is now confirmed.
+    """
+    if payment.state != "released":
+        return False
+    if "confirmed" not in load_payment_hit_states(connection, payment).values():
+        return True
+    update_payment(connection, payment, state="held", due_ms=0)
+    return False
 
 
 def _find_account_hits(

@@ -90,10 +90,10 @@ class DeliveryGate:
 
     def end_screening(self, connection: Connection, messages: Sequence[InboundMessage]) -> bool:
         """Delete the requests of messages that this transaction delivers. Return False instead if
-        one of them is no longer clear, because the lists have changed.
+        one of them is no longer clear, because the lists or the hits have changed.
         """
         if messages:
-            results = self._read_results(connection, messages)
+            results = self._read_results(connection, messages, should_lock=True)
             if not all(results.get(message.request_key) for message in messages):
                 return False
             delete_requests(connection, [message.request_key for message in messages])
@@ -101,10 +101,11 @@ class DeliveryGate:
         return True
 
     def _read_results(
-        self, connection: Connection, messages: Sequence[InboundMessage]
+        self, connection: Connection, messages: Sequence[InboundMessage], should_lock: bool = False
     ) -> dict[bytes, bool]:
         """Return whether each message that has a request may be delivered, by the request's key."""
         query = select(REQUESTS.c.key, REQUESTS.c.commitment, REQUESTS.c.lists, REQUESTS.c.is_clear)
+        query = query.with_for_update() if should_lock else query
         commitments = {message.request_key: message.row.root for message in messages}
         rows = [
             row

@@ -23,7 +23,13 @@ from sqlalchemy import (
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, SETTINGS, STOPPED
+from tallystick.services.books.compliance.screening.tables import (
+    BLOCKED,
+    HITS,
+    REQUESTS,
+    SETTINGS,
+    STOPPED,
+)
 from tallystick.services.books.database.store.access_log import (
     OPERATOR_AUTHOR,
     Access,
@@ -43,6 +49,14 @@ ID_BYTES: Final = 16
 REMITTANCE_TEXT: Final = "remittance text"
 """The role of a message's free text in a screening request, and of a name that was found in it."""
 
+RESCREEN_MESSAGES: Final = (
+    update(REQUESTS)
+    .where(REQUESTS.c.commitment.is_not(None), REQUESTS.c.is_clear.is_not(False))
+    .values(is_screened=False, is_clear=None)
+)
+"""Discards the clear results of undelivered messages. It also locks the unscreened ones, so that a
+screening in progress ends either before this transaction or with knowledge of it.
+"""
 _IS_UNCLEARED: Final = HITS.c.state != "cleared"
 _UNCLEARED_IDS: Final = select(HITS.c.id).where(
     _IS_UNCLEARED,
@@ -169,6 +183,7 @@ def confirm_hit(
     (NOT_FOUND) if the bank has no such hit.
     """
     _set_hit_state(connection, bank, hit, "confirmed", now_ms, "due" if freeze else "declined")
+    connection.execute(RESCREEN_MESSAGES.filter_by(bank=bank))  # the hit may have been cleared
 
 
 def record_first_approval(connection: Connection, hit: bytes, officer: str) -> None:
@@ -224,14 +239,19 @@ def list_uncleared_hits(
     """Return a bank's open and confirmed hits, optionally only those on these ledger accounts."""
     if accounts is None:
         return _read_hits(connection, vault, [_IS_UNCLEARED], bank)
-    ids = [
+    ids = find_uncleared_hit_ids(connection, bank, accounts)
+    return load_hits(connection, vault, bank, ids) if ids else []
+
+
+def find_uncleared_hit_ids(
+    connection: Connection, bank: int, accounts: Collection[bytes]
+) -> set[bytes]:
+    """Return the ids of a bank's open and confirmed hits on these ledger accounts."""
+    return {
         hit_id
         for batch in batched(accounts)
         for hit_id in connection.scalars(_UNCLEARED_IDS, {"bank": bank, "accounts": batch})
-    ]
-    if not ids:
-        return []
-    return _read_hits(connection, vault, map(HITS.c.id.in_, batched(ids)), bank)
+    }
 
 
 def count_hits(connection: Connection, bank: int) -> dict[str, int]:

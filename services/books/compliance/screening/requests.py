@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from sqlalchemy import Connection, Select, bindparam, delete, insert, select, update
 
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.books.compliance.screening.hits import RESCREEN_MESSAGES, ScreenedParty
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.personal_data.person_keys import ID_BYTES, batched
 from tallystick.services.personal_data.tables import link_records, unlink_records
@@ -160,11 +160,16 @@ def mark_screened(connection: Connection, keys: Iterable[bytes]) -> None:
 
 
 def discard_clear_results(connection: Connection, bank: int, account: bytes) -> None:
-    """Have the undelivered messages from or to an account screened again if they were clear."""
+    """Have the undelivered messages from or to an account screened again, unless they match."""
     is_from_account = REQUESTS.c.key.between(account, account + b"\xff" * 34)
-    statement = update(REQUESTS).filter_by(bank=bank, is_clear=True)
-    statement = statement.where(is_from_account | (REQUESTS.c.account == account))
-    connection.execute(statement.values(is_screened=False, is_clear=None))
+    statement = RESCREEN_MESSAGES.filter_by(bank=bank)
+    connection.execute(statement.where(is_from_account | (REQUESTS.c.account == account)))
+
+
+def withhold_message(connection: Connection, key: bytes, position: int | None) -> None:
+    """Keep a settled payment's message from the payment hub, if it is not delivered yet."""
+    statement = update(REQUESTS).filter_by(key=key)
+    connection.execute(statement.values(is_clear=False, position=position, until_ms=FOREVER_MS))
 
 
 def extend_request_expiry(connection: Connection, key: bytes, until_ms: int) -> None:

@@ -217,20 +217,58 @@ def test_another_payment_with_the_id_of_the_return_does_not_replace_the_block(
     assert route_hubs_return(gateway, incoming) == "PDNG"
 
 
-def test_hit_on_the_credited_account_holds_back_a_message_that_was_clear(gateway):
-    name, customer = "Perrin Galdovesh", gateway.ledger.open(ALDER)
+@pytest.mark.parametrize("is_racing", [False, True])
+def test_hit_on_the_credited_account_holds_back_a_message_that_was_clear(
+    gateway, monkeypatch, is_racing
+):
+    name = "Aurel Vinteskov" if is_racing else "Perrin Galdovesh"
+    customer, background = gateway.ledger.open(ALDER), gateway.bank.screening.background
     gateway.bank.import_name(name)
     incoming = gateway.announce("Henrike Aldous", customer)
-    gateway.screen()
+    store_results = []
+    if is_racing:
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                background._incoming, "_store_results", lambda _, *args: store_results.append(args)
+            )
+            gateway.screen()
+        assert len(store_results) == 1
+    else:
+        gateway.screen()
     gateway.bank.name(customer, name)
-    while gateway.run(gateway.bank.screening.background.screen_directories()):
+    while gateway.run(background.screen_directories()):
         pass
     assert gateway.bank.find_hit(name)
+    for arguments in store_results:
+        gateway.run(gateway.database.write(background._incoming._store_results, *arguments))
     gateway.scenario.seal("received", incoming.raw)
     gateway.deliver()
     gateway.work()
     assert not gateway.is_delivered(incoming)
     assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+
+
+def test_cleared_hit_that_is_confirmed_holds_back_what_is_not_delivered_yet(gateway):
+    name, customer = "Lorcan Vexmoril", gateway.ledger.open(ALDER)
+    gateway.bank.name(customer, name)
+    gateway.bank.import_name(name)
+    released = gateway.receive("Henrike Aldous", customer)
+    gateway.bank.decide(name, "clear_hit")
+    later = gateway.announce("Henrike Aldous", customer)
+    gateway.scenario.seal("received", later.raw)
+    for _ in range(3):  # the gateway is down
+        gateway.ledger.now_ms += 2_000
+        gateway.screen()
+        gateway.bank.enforce()
+    assert gateway.read_payment(name)["state"] == "released"
+    gateway.bank.decide(name, "confirm_hit")
+    gateway.deliver()
+    gateway.work()
+    assert not any(map(gateway.is_delivered, (released, later)))
+    assert gateway.read_blocked_minor(later.raw) == AMOUNT_MINOR
+    gateway.bank.decide(name, "clear_hit")
+    gateway.work(4)
+    assert all(map(gateway.is_delivered, (released, later)))
 
 
 def test_seizure_that_overtakes_a_return_stops_it(gateway):
