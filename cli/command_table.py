@@ -176,6 +176,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             "node.commands:node_app",
             "Run and manage a validator node.",
             subcommands={
+                "reload": Entry("node.reload:reload"),
                 "rekey": Entry("node.encryption:rekey"),
                 "seal": Entry("node.encryption:encrypt", is_hidden=True),
                 "encrypt": Entry("node.encryption:encrypt"),

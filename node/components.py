@@ -26,6 +26,7 @@ from tallystick.node.preflight import (
     removal_message,
 )
 from tallystick.node.runtime.event_loop import Driver
+from tallystick.node.storage.control_requests import ControlListener
 from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.key_rotation import KeyRotationService, ignore_rekey_signal
@@ -69,7 +70,11 @@ def build_rekeying_components(config: NodeConfig, store: NodeStore) -> tuple[Com
         return keys
 
     rotation_service = KeyRotationService(store, load_keys)
-    return (Component("rekeying", rotation_service.start, rotation_service.stop),)
+    listener = ControlListener(config.data, "rekey", rotation_service.rotate)
+    return (
+        Component("rekeying", rotation_service.start, rotation_service.stop),
+        Component("rekey requests", listener.start, listener.stop),
+    )
 
 
 def build_removal_watcher(

@@ -77,6 +77,7 @@ from tallystick.node.runtime.signature_workers import (
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
 from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
+from tallystick.node.storage.control_requests import ControlListener
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.surveyor import Surveyor
 from tallystick.server.http.credential_store import CredentialStore
@@ -431,6 +432,7 @@ class _SharedComponents:
 
         self.connections.attach(driver)
         self._rebind_logger = driver.rebind_logger
+        reloads = ControlListener(self.config.data, "reload", self._reloader.reload)
         components = (
             Component("storage", self._prepare_storage, close),
             Component("disk health", self.health.start, self.health.stop),
@@ -439,6 +441,7 @@ class _SharedComponents:
             Component("peers", self.connections.start, self.connections.stop),
             *extra_components,
             Component("configuration", self._reloader.start, self._reloader.stop),
+            Component("reload requests", reloads.start, reloads.stop),
             Component("leadership", _noop, driver.leadership.resign),
             Component("api", listener.start, listener.server.stop),
         )

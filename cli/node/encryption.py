@@ -2,7 +2,6 @@
 directory and rotate its keys.
 """
 
-import os
 import time
 from pathlib import Path
 from typing import Annotated
@@ -14,15 +13,12 @@ from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 from tallystick.node.node_keys import KeyFiles, list_key_files, rotate_key_files
+from tallystick.node.storage.control_requests import send_control_request
 from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.folder_lock import FolderInUse
-from tallystick.node.storage.key_rotation import REKEY_SIGNAL
 from tallystick.node.storage.key_sources import open_keys
 from tallystick.node.storage.keyring import has_keyring, read_keyring_header
 
-KEY_SWITCH_TIMEOUT_S = 30.0
-"""Timeout for a running node to switch to the new key, which takes two small synced writes."""
-RESIGNAL_INTERVAL_S = 3.0
 REWRITING_SECONDS_MAX = 7 * 86_400.0
 """Maximum time that `--wait` waits for a running node."""
 _POLL_SECONDS = 0.1
@@ -52,8 +48,8 @@ def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
     try:
         _rekey_stopped_node(settings, wait, as_json)
         is_running = False
-    except FolderInUse as in_use_error:
-        _rekey_running_node(settings.data, in_use_error.holder, keys[-1].id, wait)
+    except FolderInUse:
+        _rekey_running_node(settings.data, keys[-1].id, wait)
         is_running = True
     keyring = read_keyring_header(settings.data)
     document = {"key": keyring.key, "rewriting": keyring.rewriting, "running": is_running}
@@ -86,26 +82,16 @@ def _rekey_stopped_node(settings: NodeConfig, wait: bool, as_json: bool) -> None
         store.close()
 
 
-def _rekey_running_node(folder: Path, pid: int, key_id: str, wait: bool) -> None:
-    """Signal the node that is using `folder` to rotate its key, and wait until its keyring shows
-    the change.
-    """
-    initial_sequence = read_keyring_header(folder).sequence
-    deadline = time.monotonic() + KEY_SWITCH_TIMEOUT_S
-    next_signal_at = 0.0
-    while True:
-        header = read_keyring_header(folder)
-        if header.sequence != initial_sequence and header.key == key_id:
-            break
-        if time.monotonic() > deadline:
-            fail(f"process {pid} did not switch to key {key_id}; check its log")
-        if time.monotonic() > next_signal_at:  # a node that is just starting ignores the signal
-            try:
-                os.kill(pid, REKEY_SIGNAL)
-            except (ProcessLookupError, PermissionError) as error:
-                fail(f"process {pid} is using {folder} and cannot be signalled: {error.strerror}")
-            next_signal_at = time.monotonic() + RESIGNAL_INTERVAL_S
-        time.sleep(_POLL_SECONDS)
+def _rekey_running_node(folder: Path, key_id: str, wait: bool) -> None:
+    """Ask the node that is using `folder` to rotate its key, and check which key it has chosen."""
+    result = send_control_request(folder, "rekey")
+    if result is None:
+        fail(f"the node that was using {folder} has just stopped; repeat this command")
+    if result["key"] != key_id:
+        fail(
+            f"the running node rotated to key {result['key']}, not to {key_id}; run this command "
+            "with the same node.toml, key files and environment as the node"
+        )
     deadline = time.monotonic() + REWRITING_SECONDS_MAX
     while wait and read_keyring_header(folder).rewriting and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)

@@ -206,7 +206,7 @@ def add_peer(
     config: Config,
     as_json: Json = False,
 ) -> None:
-    """Add another bank's node as a peer. A running node applies the change on SIGHUP."""
+    """Add another bank's node as a peer. `node reload` applies the change to a running node."""
     from tallystick.cli.onboarding.add_peer import add_peer as add_peer_to_config
 
     settings = load_node_settings(config)
@@ -227,7 +227,7 @@ def add_peer(
         as_json,
         document,
         message,
-        "To apply the change: systemctl reload, or kill -HUP with the node's PID",
+        f"To apply the change: tallystick node reload --config {config}",
     )
 
 

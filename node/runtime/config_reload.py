@@ -1,4 +1,4 @@
-"""Reloads a running node's configuration on SIGHUP (systemd: `ExecReload=/bin/kill -HUP $MAINPID`).
+"""Reloads a running node's configuration on SIGHUP, or for `tallystick node reload`.
 
 Files are read on a worker thread and the new settings are applied on the event loop. An invalid
 configuration is logged and changes nothing. `node.composition` decides which settings can change at
@@ -28,6 +28,7 @@ class ConfigReloader:
         """
         self._prepare = prepare
         self._reload_requested = asyncio.Event()
+        self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
         self.is_usable = True
         """False if the last reload failed."""
@@ -48,19 +49,22 @@ class ConfigReloader:
             self._reload_requested.clear()
             await self.reload()
 
-    async def reload(self) -> None:
-        """Reload and apply the configuration now. Never raises; on error the node keeps its current
-        settings.
+    async def reload(self) -> dict[str, object]:
+        """Reload and apply the configuration now, and return the changes. Never raises: on failure
+        the node keeps its current settings, and the result has the cause under "error".
         """
         try:
-            apply_config = await asyncio.to_thread(self._prepare)
-            changes = apply_config()
+            async with self._lock:
+                apply_config = await asyncio.to_thread(self._prepare)
+                changes = apply_config()
         except OperationalError as error:
             self.is_usable = False
             _log.error("configuration not taken over", why=str(error))
+            return {"error": str(error)}
         except Exception:  # noqa: BLE001  # a failed reload must not stop the node
             self.is_usable = False
             _log.exception("configuration not taken over")
-        else:
-            self.is_usable = True
-            _log.warning("configuration read again", **changes)
+            return {"error": "internal error; see the node's log"}
+        self.is_usable = True
+        _log.warning("configuration read again", **changes)
+        return changes

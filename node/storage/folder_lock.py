@@ -51,6 +51,19 @@ def lock_file(file: int, folder: Path, kind: int) -> None:
         raise FolderInUse(folder, holder) from None
 
 
+def is_folder_locked(folder: Path) -> bool:
+    """Return whether a process is using the folder. Creates nothing. Raises `OSError`."""
+    try:
+        file = os.open(folder / IN_USE, os.O_RDONLY | os.O_CLOEXEC)
+        lock_file(file, folder, fcntl.LOCK_SH)
+    except FileNotFoundError:
+        return False
+    except FolderInUse:
+        return True
+    os.close(file)
+    return False
+
+
 class FolderLock:
     """Exclusive lock on a data folder, held from construction until `release`. The lock file is
     never deleted, so its existence does not mean that the folder is in use.

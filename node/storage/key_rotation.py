@@ -1,8 +1,8 @@
-"""Rotates a running node's key-encryption key on SIGUSR1, which `tallystick node rekey` sends.
+"""Rotates a running node's key-encryption key, on SIGUSR1 or for `tallystick node rekey`.
 
-The signal carries no data. The node reloads its configuration to find the new key, so write access
-to the data folder is not enough to make it use an attacker's key. `encrypted_store` and `keyring`
-perform the rotation.
+Neither request carries data. The node reloads its configuration to find the new key, so write
+access to the data folder is not enough to make it use an attacker's key. `encrypted_store` and
+`keyring` perform the rotation.
 """
 
 import asyncio
@@ -35,6 +35,7 @@ class KeyRotationService:
         self._store = store
         self._load_keys = load_keys
         self._rotation_requested = asyncio.Event()
+        self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
     def request_rotation(self) -> None:
@@ -56,14 +57,20 @@ class KeyRotationService:
         while True:
             await self._rotation_requested.wait()
             self._rotation_requested.clear()
-            try:
+            await self.rotate()
+
+    async def rotate(self) -> dict[str, object]:
+        """Rotate the key now. Return the new key's id under "key", or the cause under "error"."""
+        try:
+            async with self._lock:
                 key = await asyncio.to_thread(self._rotate_key)
-            except OperationalError as error:
-                # The keyring is either unchanged or already wrapped with the new key, so the node
-                # can continue.
-                _log.error("not rekeyed", error=str(error))
-            else:
-                _log.info("rekeyed", key=key.id, source=key.source)
+        except OperationalError as error:
+            # The keyring is either unchanged or already wrapped with the new key, so the node
+            # can continue.
+            _log.error("not rekeyed", error=str(error))
+            return {"error": str(error)}
+        _log.info("rekeyed", key=key.id, source=key.source)
+        return {"key": key.id}
 
     def _rotate_key(self) -> KeyEncryptionKey:
         keys = self._load_keys()
@@ -80,8 +87,8 @@ class KeyRotationService:
 def ignore_rekey_signal() -> None:
     """Ignore the key rotation signal until a handler is installed.
 
-    Call this before locking the data folder. The signal is sent to the lock holder, and must not
-    kill a node that is starting or stopping.
+    Call this before locking the data folder, so that an operator's signal cannot kill a node that
+    is starting or stopping.
     """
     if _is_main_thread():
         signal.signal(REKEY_SIGNAL, signal.SIG_IGN)

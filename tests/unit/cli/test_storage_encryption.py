@@ -17,6 +17,7 @@ from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.storage.control_requests import ControlListener
 from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.key_rotation import KeyRotationService, ignore_rekey_signal
 from tallystick.node.storage.key_sources import create_key_file, open_key
@@ -165,10 +166,14 @@ async def test_running_node_rekeys_on_signal_and_survives_errors(
         async with asyncio.timeout(10):
             while len(calls) < number:
                 await asyncio.sleep(0.01)
+    listener = ControlListener(node_dir / "data", "rekey", service.rotate)
+    await listener.start()
+    (node_dir / "data/in-use").write_text("unknown")  # the process id is not needed
     command = ("rekey", "--config", str(node_dir / "node.toml"), "--json")
     code, output = await asyncio.to_thread(run_node_command, *command)
     assert code == 0, output
     assert json.loads(output)["running"] is True
+    await listener.stop()
     await service.stop()
     os.kill(os.getpid(), signal.SIGUSR1)  # it is also ignored during shutdown
     assert read_keyring_header(node_dir / "data").key == open_key("file:keys/next.key", node_dir).id
