@@ -65,7 +65,7 @@ PURGED_USER_VERSION: Final = 1
 PURGE_LOG_BYTES: Final = 100_000_000
 """File size in bytes above which the duration of the sweep is logged."""
 IDLE_MS: Final = 60_000
-"""Idle time after which PostgreSQL aborts the transaction of a stalled process."""
+"""Idle time after which PostgreSQL aborts a transaction. `session_monitor` is usually quicker."""
 WRITE_ATTEMPTS_MAX: Final = 8
 """Maximum number of attempts at a durable write that conflicts with concurrent writes."""
 READ_PRIMARY_S: Final = 1.0

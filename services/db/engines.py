@@ -5,7 +5,7 @@ erasure requirements differ.
 """
 
 import os
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +15,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 
 from tallystick.services.db.postgres_hosts import connect
 from tallystick.services.db.postgres_options import parse_url_options
+from tallystick.services.db.session_monitor import get_session_monitor
 
 
 def create_sqlite_engine(
@@ -83,8 +84,11 @@ def create_postgres_engine(
     """
     parse_url_options(url)  # report invalid options at startup
 
-    def open_connection(*_: object, **__: object) -> Awaitable[Any]:
-        return connect(url, target, dict(settings))
+    async def open_connection(*_: object, **__: object) -> Any:
+        connection = await connect(url, target, dict(settings))
+        if target == "read-write":
+            await get_session_monitor(url).add(connection)
+        return connection
 
     return create_async_engine(
         "postgresql+asyncpg://",

@@ -8,14 +8,11 @@ from typing import Any, Final
 
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
-UNREACHABLE: Final = (
-    "the database server cannot be reached; the books service will resume automatically when "
-    "it is back"
-)
+UNREACHABLE: Final = "the database server cannot be reached"
 
 PGBOUNCER_MESSAGE: Final = (
     "PgBouncer is using transaction pooling, which the books service does not support. "
-    "Connect directly to the database server; the service opens at most 12 connections. "
+    "Connect directly to the database server; the service opens at most 13 connections. "
     "Alternatively, configure PgBouncer with pool_mode=session for this database and "
     "ignore_startup_parameters=idle_in_transaction_session_timeout,synchronous_commit"
 )

@@ -20,6 +20,7 @@ from sqlalchemy import Connection, text
 
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.services.books.backup.manifest import Engine
+from tallystick.services.db.session_monitor import MONITOR_NAME
 from tallystick.services.personal_data.key_database import PostgresKeyDatabase
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 
@@ -39,8 +40,8 @@ _SESSIONS_QUERY: Final = text(
     "SELECT coalesce(nullif(application_name, ''), 'a client') || ', server process ' || pid"
     " FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
     " AND (usename = session_user AND backend_type = 'client backend'"
-    " OR application_name LIKE 'tallystick%')"
-)
+    " OR application_name LIKE 'tallystick%') AND application_name <> :monitor"
+).bindparams(monitor=MONITOR_NAME)
 _DROP_STATEMENTS_QUERY: Final = text(
     """
     SELECT 'DROP ' || word || ' IF EXISTS ' || string_agg(quote_ident(relname), ', ') || ';'

@@ -65,7 +65,7 @@ async def test_reachable_host_is_found_after_down_hosts(server: Server) -> None:
 async def test_no_matching_host_gives_retryable_error(server: Server) -> None:
     url = server.create_database().replace("host=", f"host={server.folder}/down,")
     database = open_database(url + "&target_session_attrs=standby")
-    with pytest.raises(OperationalError, match="will resume automatically"):
+    with pytest.raises(OperationalError, match="cannot be reached"):
         await database.write(select_one)
     await database.close()
 

@@ -1,0 +1,192 @@
+"""Leases that select one of a service's instances to run a job, while the others stand by.
+
+A lease only saves work. A holder that was frozen runs briefly before it learns of its successor, so
+safety must come from the ledger, unique keys, row locks, compare-and-set or `Lease.check_held`.
+Expiry is decided by the database's clock. The table holds nothing durable and is created on first
+use.
+"""
+
+import asyncio
+import math
+import time
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from secrets import token_hex
+from typing import Final, TypeVar
+
+import structlog
+from sqlalchemy import (
+    BigInteger,
+    Column,
+    Connection,
+    MetaData,
+    String,
+    Table,
+    delete,
+    func,
+    select,
+    text,
+    update,
+)
+
+from tallystick.common.background_tasks import cancel_and_wait
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db.connections import Database
+
+T = TypeVar("T")
+
+POLL_S: Final = 0.5
+"""Interval at which a standby tries to take the lease, and a holder checks for its expiry."""
+GRACE_POLLS: Final = 2
+"""Polls for which a holder may still renew an expired lease. They are counted instead of timed, so
+that a blocked event loop does not cancel the job while no other instance has taken it.
+"""
+
+LEASES: Final = Table(
+    "service_leases",
+    MetaData(),
+    Column("name", String(128), primary_key=True),
+    Column("holder", String(32), nullable=False),
+    Column("expires_ms", BigInteger, nullable=False),
+)
+
+_INSERT: Final = text(
+    "INSERT INTO service_leases VALUES (:name, :holder, :expires_ms) ON CONFLICT DO NOTHING"
+)
+_CLOCK_QUERY: Final = text("SELECT CAST(extract(epoch FROM clock_timestamp()) * 1000 AS bigint)")
+_CREATION_LOCK: Final = int.from_bytes(b"leases")
+
+log = structlog.get_logger("tallystick.leases")
+
+
+class LeaseLost(OperationalError):
+    """Another instance has taken the lease."""
+
+
+def read_clock_ms(connection: Connection) -> int:
+    """Return the database's Unix time, on which all instances agree."""
+    if connection.dialect.name == "sqlite":
+        return unix_ms()
+    return int(connection.execute(_CLOCK_QUERY).scalar_one())
+
+
+def create_lease_table(connection: Connection) -> None:
+    """Create the table if it is missing. Several processes may call this at once."""
+    if connection.dialect.name == "postgresql":
+        connection.execute(select(func.pg_advisory_xact_lock(_CREATION_LOCK)))
+    LEASES.create(connection, checkfirst=True)
+
+
+class Lease:
+    """One process's claim to a named job.
+
+    SQLite serves one instance. A new process therefore takes the lease at once, and keeps it until
+    another process takes it, however long a renewal waits for the single writer.
+    """
+
+    def __init__(self, database: Database, name: str, duration_s: float = 3.0) -> None:
+        self._database = database
+        self._name = name
+        self._duration_s = duration_s
+        self._holder = token_hex(16)
+        self._is_ours = (LEASES.c.name == name) & (LEASES.c.holder == self._holder)
+        self._is_first_attempt = True
+        self._held_until_s = -math.inf
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this process holds the lease, as far as it knows."""
+        return time.monotonic() < self._held_until_s
+
+    def check_held(self, connection: Connection) -> None:
+        """Fence a write: raise `LeaseLost`, or prevent a takeover until the transaction ends.
+
+        The lock that this takes does not delay renewals or the holder's other transactions.
+        """
+        query = select(LEASES.c.name).where(self._is_ours)
+        if connection.scalar(query.with_for_update(read=True, key_share=True)) is None:
+            raise LeaseLost(f"another instance has taken over the job `{self._name}`")
+
+    async def run_while_held(self, work: Callable[[], Coroutine[object, object, T]]) -> T:
+        """Run `work()` whenever this process holds the lease, and return its result if it ends.
+
+        `work` is cancelled if the lease is lost or cannot be renewed in time, and is called again
+        when the lease is regained. Its exceptions propagate, except for `LeaseLost`. The lease is
+        released on exit.
+        """
+        try:
+            while True:
+                while not await self.try_acquire():
+                    await asyncio.sleep(POLL_S)
+                log.info("acquired the lease", lease=self._name)
+                task = asyncio.create_task(work())
+                if await self._hold_until_done(task):
+                    with suppress(LeaseLost):
+                        return task.result()
+                log.warning("lost the lease; standing by", lease=self._name)
+                await asyncio.sleep(POLL_S)
+        finally:
+            await self.release()
+
+    async def try_acquire(self) -> bool:
+        """Take or renew the lease, and return `is_held`. A database failure changes nothing."""
+        started_s = time.monotonic()
+        with suppress(OperationalError):
+            duration_s = await self._database.write(self._claim)
+            self._is_first_attempt = False
+            self._held_until_s = started_s + duration_s
+        return self.is_held
+
+    async def release(self) -> None:
+        """Let a standby take over at once. If the database is unavailable, the lease expires."""
+        self._held_until_s = -math.inf
+        statement = update(LEASES).where(self._is_ours).values(expires_ms=0)
+        if not self._is_first_attempt:
+            with suppress(OperationalError, TimeoutError):
+                async with asyncio.timeout(self._duration_s):
+                    await self._database.write(lambda connection: connection.execute(statement))
+
+    def _claim(self, connection: Connection) -> float:
+        """Return for how many seconds the lease is now held: 0 if another process has it."""
+        is_sqlite = connection.dialect.name == "sqlite"
+        if self._is_first_attempt:
+            create_lease_table(connection)
+        now_ms = read_clock_ms(connection)
+        expires_ms = now_ms + int(self._duration_s * 1000)
+        renewal = update(LEASES).where(self._is_ours).values(expires_ms=expires_ms)
+        if not connection.execute(renewal).rowcount:
+            expired = select(LEASES.c.name).where(LEASES.c.name == self._name)
+            if not (is_sqlite and self._is_first_attempt):
+                expired = expired.where(LEASES.c.expires_ms <= now_ms)
+            expired = expired.with_for_update(skip_locked=True)
+            connection.execute(delete(LEASES).where(LEASES.c.name.in_(expired)))
+            row = {"name": self._name, "holder": self._holder, "expires_ms": expires_ms}
+            if not connection.execute(_INSERT, row).rowcount:
+                return 0.0
+        return math.inf if is_sqlite else self._duration_s
+
+    async def _hold_until_done(self, task: asyncio.Task[T]) -> bool:
+        """Renew the lease until `task` ends and return True, or cancel `task` and return False."""
+        renewer = asyncio.create_task(self._renew_until_lost())
+        late_polls = 0
+        try:
+            while not task.done() and not renewer.done() and late_polls <= GRACE_POLLS:
+                await asyncio.wait(
+                    (task, renewer), timeout=POLL_S, return_when=asyncio.FIRST_COMPLETED
+                )
+                late_polls = 0 if self.is_held else late_polls + 1
+            if renewer.done():
+                renewer.result()
+            return task.done()
+        finally:
+            renewer.cancel()
+            self._held_until_s = -math.inf
+            await cancel_and_wait(task)
+            await cancel_and_wait(renewer)
+
+    async def _renew_until_lost(self) -> None:
+        while True:
+            await asyncio.sleep(self._duration_s / 3)
+            if not await self.try_acquire():
+                return
