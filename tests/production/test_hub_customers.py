@@ -64,6 +64,10 @@ def test_limit_holds_payment_until_a_reviewer_decides(production: ProductionNetw
             getattr(wallet, decision)(held)
         return order
 
+    recalled = hub.send(debtor, creditor, "1000.01")
+    hub.wait_for_status(recalled, "PDNG")
+    hub.recall(recalled)
+    assert hub.wait_for_resolution(recalled) == "CNCL"  # so it no longer counts
     denied = send_and_decide("10000.01", "deny")
     assert hub.wait_for_status(denied) == Status("RJCT", "MS03")
     assert hub.pay(debtor, creditor, "1000.00")[1] == SETTLED
