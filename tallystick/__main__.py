@@ -1,5 +1,6 @@
 """Entry point of the `tallystick` command. `cli.command_table` lists its commands."""
 
+import atexit
 import gc
 import signal
 import threading
@@ -47,6 +48,7 @@ def _root(
 def main() -> None:
     """Run the `tallystick` console script."""
     gc.set_threshold(50_000)  # with the default, collections take a tenth of the import time
+    atexit.register(gc.freeze)  # collecting the modules at exit takes longer than most commands
     mark_single_command_process()
     app()
 
