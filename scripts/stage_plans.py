@@ -73,7 +73,8 @@ def build_pytest_stage(name: str, *arguments: str, launcher: Sequence[str] = ())
     """Return a stage whose output ends with its slowest tests."""
     pytest = (sys.executable, "-m", "pytest", "-q", "-rsfE", "-p", "no:cacheprovider")
     durations = ("--durations=15", "--durations-min=5")
-    return Stage(name, (*launcher, *pytest, *durations, *arguments), is_pytest=True)
+    cleanup = ("-o", "tmp_path_retention_policy=failed")
+    return Stage(name, (*launcher, *pytest, *durations, *cleanup, *arguments), is_pytest=True)
 
 
 def plan_quick_run(pytest_args: Sequence[str], with_e2e: bool) -> Plan:

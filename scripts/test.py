@@ -12,7 +12,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -21,6 +22,9 @@ import recorded_costs
 import stage_plans
 from recorded_costs import ROOT
 from stage_runner import Plan, Stage, StageResult, format_durations, run_plan
+
+MEMORY_FOLDER = "/dev/shm"  # noqa: S108  # only a new, randomly named folder in it is used
+MEMORY_BYTES_MIN = 12 * 2**30
 
 
 def plan_run(
@@ -90,6 +94,26 @@ def read_commit_hash() -> str:
     return result.stdout.strip() if result.returncode == 0 else "0"
 
 
+@contextmanager
+def use_memory_for_temporary_files() -> Iterator[None]:
+    """Set TMPDIR to a folder in memory, unless it is set or memory is scarce. On a disk, each of
+    the tests' syncs and deletions takes milliseconds.
+    """
+    status = os.statvfs(MEMORY_FOLDER) if os.access(MEMORY_FOLDER, os.W_OK) else None
+    if (
+        "TMPDIR" in os.environ
+        or status is None
+        or status.f_flag & os.ST_NOEXEC
+        or status.f_bavail * status.f_frsize < MEMORY_BYTES_MIN
+    ):
+        yield
+        return
+    with tempfile.TemporaryDirectory(dir=MEMORY_FOLDER, ignore_cleanup_errors=True) as folder:
+        Path(folder).chmod(0o1777)  # some servers run as other users
+        os.environ["TMPDIR"] = folder
+        yield
+
+
 def main() -> int:
     parser = build_parser()
     options, extra_args = parser.parse_known_args()
@@ -108,7 +132,7 @@ def main() -> int:
     if (options.all or options.long) and not options.fast:
         install_promtool()
     compatibility = stage_plans.list_compatibility_checks() if options.compatibility else []
-    with tempfile.TemporaryDirectory() as folder:
+    with tempfile.TemporaryDirectory() as folder, use_memory_for_temporary_files():
         pytest_args = [*build_selection_args(options), f"--report-folder={folder}", *extra_args]
         results = run_plan(plan_run(options, pytest_args, compatibility))
         outcomes = read_reports(Path(folder), "outcomes")

@@ -3,7 +3,6 @@ links.
 """
 
 import re
-import shutil
 import subprocess
 import sys
 from importlib import import_module
@@ -13,6 +12,7 @@ from types import ModuleType
 
 import pytest
 
+import docs
 import tallystick
 from reference.docstrings import to_markdown
 from reference.formatting import render_table, wrap
@@ -39,13 +39,12 @@ def test_generated_pages_are_up_to_date() -> None:
     assert code == 0, output
 
 
-def test_stale_page_is_reported_with_fix_command(tmp_path: Path) -> None:
-    shutil.copytree(REFERENCE, tmp_path, dirs_exist_ok=True)
-    (tmp_path / "reason-codes.md").write_text("stale")
-    code, output = run_python("scripts/docs.py", "check", "--out", tmp_path)
-    assert code == 1
-    assert "reason-codes.md" in output
-    assert "./scripts/docs generate" in output
+def test_stale_page_is_reported_with_fix_command(tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(docs, "render_pages", lambda: {"cli.md": "new", "metrics.md": "new"})
+    (tmp_path / "cli.md").write_text("stale")
+    (tmp_path / "metrics.md").write_text("new")
+    assert docs.update_pages(tmp_path, check=True) == 1
+    assert "Out of date: cli.md. Run ./scripts/docs generate" in capsys.readouterr().out
 
 
 def test_sdk_reference_lists_every_public_name() -> None:
