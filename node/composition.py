@@ -93,6 +93,9 @@ CoreT = TypeVar("CoreT")
 
 _log = structlog.get_logger("node")
 
+API_DRAIN_S = 1.0
+"""Short, because a wallet repeats an unanswered request at another node."""
+
 
 @dataclass(frozen=True, slots=True)
 class Composed:
@@ -443,7 +446,7 @@ class _SharedComponents:
             Component("configuration", self._reloader.start, self._reloader.stop),
             Component("reload requests", reloads.start, reloads.stop),
             Component("leadership", _noop, driver.leadership.resign),
-            Component("api", listener.start, listener.server.stop),
+            Component("api", listener.start, partial(listener.server.stop, API_DRAIN_S)),
         )
         request_reload = self._reloader.request_reload
         return Composed(

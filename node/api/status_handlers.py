@@ -27,13 +27,16 @@ from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.client_levels import CLIENT_LEVELS
 from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, METRICS_READERS, metrics_response
 from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.readiness import build_readiness_response
 from tallystick.server.http.route import RouteTable, model_response
 from tallystick.server.http.schemas import HealthResponse
 
 log = structlog.get_logger("tallystick.operations")
 
 _HIDDEN_HALT: Final = "its operator can find the reason in the node's log"
-"""Replaces the reason for a halt on a confidential network, because it can describe a payment."""
+"""Replaces the reason for a halt, which can describe a payment, in `/readyz` and on a confidential
+network.
+"""
 
 ROUTES: Final = RouteTable()
 
@@ -43,7 +46,7 @@ def list_not_ready_reasons(dependencies: ApiDependencies) -> tuple[str, ...]:
     status = dependencies.node.status()
     reasons: list[str] = []
     if status.halted is not None:
-        reasons.append(f"halted: {_HIDDEN_HALT if dependencies.confidential else status.halted}")
+        reasons.append(f"halted: {_HIDDEN_HALT}")
     reasons += find_lag_reasons(status, dependencies.now_ms(), dependencies.ready_lag_ms)
     reasons += dependencies.machine()
     members = dependencies.network.members
@@ -260,9 +263,7 @@ async def get_readiness(request: web.Request) -> web.Response:
     """Readiness check. Returns 200 if the node is caught up, is connected to a quorum and has not
     halted, and 503 otherwise.
     """
-    missing = list_not_ready_reasons(request.app[DEPENDENCIES])
-    body = {"ready": not missing, "missing": list(missing)}
-    return web.json_response(body, status=503 if missing else 200)
+    return build_readiness_response(request, list_not_ready_reasons(request.app[DEPENDENCIES]))
 
 
 @ROUTES.add("metrics", "GET /metrics", METRICS_READERS, media_types=METRICS_MEDIA_TYPES)

@@ -53,6 +53,8 @@ class Connection(web.RequestHandler):
         """Name of the connection's principal, or None before authentication."""
         self.is_busy = False
         """True from the arrival of the request headers until the response is written."""
+        self.is_draining = False
+        """Whether the next response closes the connection, because the server is shutting down."""
         self.last_used_s = time.monotonic()
 
     def mark_busy(self) -> None:
@@ -69,6 +71,8 @@ class Connection(web.RequestHandler):
             self._on_response(resp.status)
             request_ids.assign_request_id(request.headers)
             resp = _with_common_headers(problem_from_http_error(resp, self._error_style))
+        if self.is_draining:
+            resp.force_close()
         try:
             return await super().finish_response(request, resp, start_time)
         finally:

@@ -2,6 +2,7 @@
 authenticated API.
 """
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
 from typing import Final
@@ -13,6 +14,12 @@ from prometheus_client.registry import Collector
 from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError, invariant
 from tallystick.server.http import common_routes
+from tallystick.server.http.readiness import (
+    DRAINING,
+    build_readiness_response,
+    read_drain_delay_s,
+    run_check,
+)
 from tallystick.server.http.route import Route, RouteTable, add_endpoints
 from tallystick.server.process.metrics import ProcessMetrics
 
@@ -35,13 +42,21 @@ class HealthServer(ABC):
         self.registry.register(collector)
         ProcessMetrics(self.registry)
         self._runner: web.AppRunner | None = None
+        self._drain_delay_s = read_drain_delay_s()
 
     @abstractmethod
     def check_readiness(self) -> tuple[list[str], dict[str, object]]:
         """Return the reasons why the service is not ready, and further fields for `/readyz`."""
 
+    def list_ledger_causes(self) -> list[str]:
+        """Return the further reasons that `/readyz?scope=instance` ignores."""
+        return []
+
     async def refresh(self) -> None:  # noqa: B027  # optional hook
-        """Update the service's status before `/readyz` or `/metrics` reports it."""
+        """Update the service's status from its database before `/readyz` or `/metrics` reports it.
+
+        If this raises `OperationalError` or times out, the service is not ready.
+        """
 
     @property
     def address(self) -> str:
@@ -52,6 +67,7 @@ class HealthServer(ABC):
         """Return the aiohttp application."""
         app = web.Application(client_max_size=self._request_bytes_max)
         app[SERVER] = self
+        app[DRAINING] = asyncio.Event()
         invariant(all(route.scopes is None for route in self.routes), "a route requires a scope")
         add_endpoints(app, (*common_routes.LIVENESS, *self.routes))
         return app
@@ -72,9 +88,11 @@ class HealthServer(ABC):
             ) from None
 
     async def stop(self) -> None:
-        """Stop listening. Does nothing if the server is not running."""
+        """Fail `/readyz`, finish the requests and stop listening, if the server is running."""
         runner, self._runner = self._runner, None
         if runner is not None:
+            runner.app[DRAINING].set()
+            await asyncio.sleep(self._drain_delay_s)
             await runner.cleanup()
 
 
@@ -84,15 +102,16 @@ SERVER: Final = web.AppKey("server", HealthServer)
 @ROUTES.add("readyz", "GET /readyz", None)
 async def get_readiness(request: web.Request) -> web.Response:
     """Readiness check. Returns 200 if the service is ready, otherwise 503 with the reasons."""
-    await request.app[SERVER].refresh()
-    missing, details = request.app[SERVER].check_readiness()
-    document = {"ready": not missing, "missing": missing, **details}
-    return web.json_response(document, status=503 if missing else 200)
+    server = request.app[SERVER]
+    database_causes = await run_check(server.refresh())
+    causes, fields = server.check_readiness()
+    causes = list(dict.fromkeys(database_causes + causes))
+    return build_readiness_response(request, causes, server.list_ledger_causes(), **fields)
 
 
 @ROUTES.add("metrics", "GET /metrics", None)
 async def get_metrics(request: web.Request) -> web.Response:
     """Get Prometheus metrics."""
     server = request.app[SERVER]
-    await server.refresh()
+    await run_check(server.refresh())
     return web.Response(body=generate_latest(server.registry), content_type="text/plain")

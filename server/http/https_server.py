@@ -7,6 +7,7 @@ disconnected. Requests are handled by `server.http.middleware`.
 import asyncio
 import logging
 import ssl
+import time
 from typing import Final
 
 from aiohttp import web
@@ -20,6 +21,7 @@ from tallystick.server.http.connection import (
     list_open_connections,
 )
 from tallystick.server.http.middleware import MIDDLEWARE
+from tallystick.server.http.readiness import DRAIN_S, DRAINING, read_drain_delay_s
 
 _PROTOCOL_LOG: Final = logging.getLogger("tallystick.api.protocol")
 """aiohttp's protocol logger, silenced because it logs a stack trace for every malformed request,
@@ -27,10 +29,9 @@ which would let an attacker fill the disk.
 """
 _PROTOCOL_LOG.setLevel(logging.CRITICAL)
 
-SHUTDOWN_S: Final = 1.0
-"""Grace period for running requests at shutdown. After that, their outcome is unknown and clients
-must retry.
-"""
+CANCEL_S: Final = 0.5
+"""Time that a request gets after draining. Then its outcome is unknown to the client."""
+DRAIN_POLL_S: Final = 0.02
 
 
 class _RejectingProtocol(asyncio.Protocol):
@@ -57,7 +58,9 @@ class ApiServer:
             "max_line_size": bounds.HEADER_BYTES_MAX,
             "max_field_size": bounds.HEADER_BYTES_MAX,
         }
-        self._runner = web.AppRunner(app, shutdown_timeout=SHUTDOWN_S)
+        self._draining = app.setdefault(DRAINING, asyncio.Event())
+        self._drain_delay_s = read_drain_delay_s()
+        self._runner = web.AppRunner(app, shutdown_timeout=CANCEL_S)
         self._error_style = app[MIDDLEWARE].error_style
         self._context = context
         self._connections_max = connections_max
@@ -87,7 +90,9 @@ class ApiServer:
         server = self._runner.server
         if server is None or not self._ensure_capacity(server):
             return _RejectingProtocol()
-        return Connection(server, self._count_response, self._error_style, **self._settings)
+        connection = Connection(server, self._count_response, self._error_style, **self._settings)
+        connection.is_draining = self._draining.is_set()
+        return connection
 
     def _count_response(self, status: int) -> None:
         """Count a response in the request metrics when it was sent before routing, such as a parse
@@ -108,8 +113,28 @@ class ApiServer:
         victim.transport.abort()
         return True
 
-    async def stop(self) -> None:
-        """Stop listening, wait briefly for running requests, and close all connections."""
+    async def stop(self, drain_s: float = DRAIN_S) -> None:
+        """Drain the server and close all connections.
+
+        `/readyz` fails at once, and each response closes its connection. After the drain delay, the
+        server stops listening and the application's `on_shutdown` handlers end streams and long
+        polls. Other requests may finish until `drain_s` has passed.
+        """
+        deadline_s = time.monotonic() + drain_s
+        self._draining.set()
         if self._listener is not None:
+            for connection in self._list_connections():
+                connection.is_draining = True
+            await asyncio.sleep(self._drain_delay_s)
             self._listener.close()
+            # aiohttp's own shutdown stops reading, which would cut off a body that is on its way.
+            while time.monotonic() < deadline_s and any(
+                connection.is_busy for connection in self._list_connections()
+            ):
+                await self._runner.app.shutdown()
+                await asyncio.sleep(DRAIN_POLL_S)
         await self._runner.cleanup()
+
+    def _list_connections(self) -> list[Connection]:
+        server = self._runner.server
+        return [] if server is None else list_open_connections(server.connections)

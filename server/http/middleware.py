@@ -42,6 +42,7 @@ from tallystick.server.http.error_responses import (
     service_unavailable_response,
 )
 from tallystick.server.http.metrics import RequestMetrics
+from tallystick.server.http.readiness import DRAINING
 from tallystick.server.http.route import Handler, Route, add_endpoints
 from tallystick.server.ratelimit.quotas import Quotas
 
@@ -83,6 +84,7 @@ def make_application(parts: MiddlewareDependencies, routes: Sequence[Route]) -> 
     app = web.Application(middlewares=[_handle_request], client_max_size=bounds.BODY_BYTES_MAX)
     app[MIDDLEWARE] = parts
     app[PAGES] = set()
+    app[DRAINING] = asyncio.Event()
     app[CLIENT_LEVELS] = ClientLevels()
     app[ROUTE_TABLE] = {(route.method, route.path): route for route in routes}
     invariant(

@@ -93,6 +93,8 @@ class Lease:
         self._is_ours = (LEASES.c.name == name) & (LEASES.c.holder == self._holder)
         self._is_first_attempt = True
         self._held_until_s = -math.inf
+        self.is_failing = False
+        """Whether the database failed the last attempt to take or renew the lease."""
 
     @property
     def is_held(self) -> bool:
@@ -117,14 +119,13 @@ class Lease:
         """
         try:
             while True:
-                while not await self.try_acquire():
-                    await asyncio.sleep(POLL_S)
-                log.info("acquired the lease", lease=self._name)
-                task = asyncio.create_task(work())
-                if await self._hold_until_done(task):
-                    with suppress(LeaseLost):
-                        return task.result()
-                log.warning("lost the lease; standing by", lease=self._name)
+                if await self.try_acquire():
+                    log.info("acquired the lease", lease=self._name)
+                    task = asyncio.create_task(work())
+                    if await self._hold_until_done(task):
+                        with suppress(LeaseLost):
+                            return task.result()
+                    log.warning("lost the lease; standing by", lease=self._name)
                 await asyncio.sleep(POLL_S)
         finally:
             await self.release()
@@ -132,10 +133,13 @@ class Lease:
     async def try_acquire(self) -> bool:
         """Take or renew the lease, and return `is_held`. A database failure changes nothing."""
         started_s = time.monotonic()
-        with suppress(OperationalError):
-            duration_s = await self._database.write(self._claim)
-            self._is_first_attempt = False
-            self._held_until_s = started_s + duration_s
+        try:
+            self._held_until_s = started_s + await self._database.write(self._claim)
+            self._is_first_attempt = self.is_failing = False
+        except OperationalError as error:
+            if not self.is_failing:
+                log.warning("cannot write the lease", lease=self._name, why=str(error))
+            self.is_failing = True
         return self.is_held
 
     async def release(self) -> None:

@@ -43,6 +43,10 @@ class RelayConfig:
     """The kinds of events to publish. Those of authorizations and deals have their own CloudEvents
     types, so add them only when every consumer checks the type.
     """
+    standby: bool = False
+    """Whether relays for this topic share a lease in the books database, so that one publishes and
+    the others stand by. Otherwise a new relay replaces the running one.
+    """
     create_topics: bool = True
     """Whether to create missing topics."""
     partitions: int = 6

@@ -3,13 +3,11 @@ expose no payment data.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
 from typing import Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.server.http.health_server import HealthServer
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.relay.publisher import RelayStatus
@@ -19,9 +17,10 @@ Reading = tuple[str, str, Callable[[RelayStatus], float]]
 _GAUGES: Final[tuple[Reading, ...]] = (
     (
         "relay_publishes",
-        "1 while the relay is publishing, 0 while it is blocked.",
+        "1 while the relay is publishing or standing by, 0 while it is blocked.",
         lambda of: not of.blocked_reason,
     ),
+    ("relay_standby", "1 while the relay is standing by.", lambda of: of.is_standby),
     (
         "relay_height",
         "Height up to which all events have been published.",
@@ -84,9 +83,9 @@ class RelayHttpServer(HealthServer):
             "published": str(status.published),
             "lag_blocks": status.lag_blocks,
             "lag_ms": status.lag_ms,
+            "standby": status.is_standby,
         }
 
     async def refresh(self) -> None:
-        """Update the status with the latest block, if the books database is reachable."""
-        with suppress(OperationalError, Refused):
-            self._progress.record_latest_block(await self._read_latest_block())
+        """Update the status with the latest block in the books database."""
+        self._progress.record_latest_block(await self._read_latest_block())

@@ -111,7 +111,8 @@ class KafkaTopic:
                 async with asyncio.timeout(PUBLISH_TIMEOUT_S):
                     await self._commit_transaction(messages, position)
         except KafkaUnavailable as error:
-            if isinstance(error.__cause__, ProducerFenced | InvalidProducerEpoch):
+            is_fenced = isinstance(error.__cause__, ProducerFenced | InvalidProducerEpoch)
+            if is_fenced and not self._config.standby:  # otherwise the lease decides who continues
                 await self._check_for_successor()
             if isinstance(error.__cause__, MessageSizeTooLargeError | RecordListTooLargeError):
                 self._halve_batch_size()

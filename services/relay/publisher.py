@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Protocol
 
 import structlog
@@ -35,6 +36,9 @@ many empty blocks.
 """
 
 START: Final = LedgerPosition(0, 0)
+NOT_STARTED: Final = "the relay has not started publishing yet"
+KAFKA_UNAVAILABLE: Final = "Kafka is unavailable"
+BOOKS_UNAVAILABLE: Final = "the books database is unavailable or behind the topic"
 
 log = structlog.get_logger("relay")
 
@@ -61,8 +65,11 @@ class Topic(Protocol):
 class RelayStatus:
     """The relay's status and counters, for health checks and metrics."""
 
-    blocked_reason: str = "the relay has not started publishing yet"
-    """Why publishing is currently blocked, or empty if it is not."""
+    blocked_reason: str = NOT_STARTED
+    """The fixed cause for which publishing is blocked, or empty if it is not."""
+    blocking_error: str = ""
+    """The error behind `blocked_reason`."""
+    is_standby: bool = False
     published: LedgerPosition = START
     """The position up to which all events have been published."""
     published_ms: int = 0
@@ -79,7 +86,7 @@ class RelayStatus:
 
     @property
     def lag_blocks(self) -> int:
-        return max(0, self.books_height - self.published.height)
+        return 0 if self.is_standby else max(0, self.books_height - self.published.height)
 
     @property
     def lag_ms(self) -> int:
@@ -127,7 +134,7 @@ class Relay:
                 return
             except KafkaUnavailable as error:
                 self.progress.interruptions += 1
-                self._set_blocked_reason(str(error))
+                self._set_blocked_reason(KAFKA_UNAVAILABLE, str(error))
             finally:
                 await self.topic.close()
             await sleep_unless_stopped(self.retry_delay_s, self.ending)
@@ -177,7 +184,10 @@ class Relay:
             return batch
 
         return await retry_until_success(
-            attempt, self._set_blocked_reason, self.retry_delay_s, self.ending
+            attempt,
+            partial(self._set_blocked_reason, BOOKS_UNAVAILABLE),
+            self.retry_delay_s,
+            self.ending,
         )
 
     async def _commit_batch(self, messages: Sequence[Message], position: Position) -> None:
@@ -193,13 +203,13 @@ class Relay:
         progress.record_latest_block(batch.as_of)
         if progress.blocked_reason:
             log.info("publishes", topic=self.owner.topic, after=str(batch.until))
-            progress.blocked_reason = ""
+            progress.blocked_reason = progress.blocking_error = ""
 
-    def _set_blocked_reason(self, reason: str) -> None:
-        """Record why publishing is blocked, and log each new reason once."""
-        if _strip_detail(reason) != _strip_detail(self.progress.blocked_reason):
-            log.warning("waits", topic=self.owner.topic, why=reason)
-        self.progress.blocked_reason = reason
+    def _set_blocked_reason(self, reason: str, error: str) -> None:
+        """Record why publishing is blocked, and log each new error once."""
+        if _strip_detail(error) != _strip_detail(self.progress.blocking_error):
+            log.warning("waits", topic=self.owner.topic, why=error)
+        self.progress.blocked_reason, self.progress.blocking_error = reason, error
 
 
 def _strip_detail(reason: str) -> str:

@@ -11,6 +11,7 @@ from typing import Final
 
 import structlog
 
+from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.process.supervisor import (
@@ -23,6 +24,7 @@ from tallystick.server.process.supervisor import (
 )
 from tallystick.services.books.app.reader import open_books_reader
 from tallystick.services.books.config import load_config as load_books
+from tallystick.services.db.leases import Lease
 from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.checkpoint import RelayIdentity
 from tallystick.services.relay.cloud_events import format_event_source
@@ -31,7 +33,7 @@ from tallystick.services.relay.errors import RelayReplaced
 from tallystick.services.relay.event_reader import EventFilter
 from tallystick.services.relay.health import RelayHttpServer
 from tallystick.services.relay.kafka_producer import KafkaTopic
-from tallystick.services.relay.publisher import Relay, RelayStatus
+from tallystick.services.relay.publisher import NOT_STARTED, Relay, RelayStatus
 
 EXIT_REPLACED: Final = 70
 """Exit code that prevents an automatic restart, as for a halted node. Otherwise two relays would
@@ -40,6 +42,7 @@ keep replacing each other.
 
 SHUTDOWN_GRACE_S: Final = 10.0
 """Grace period for the last transaction after a shutdown signal."""
+LEASE_UNAVAILABLE: Final = "the relay cannot write its lease to the books database"
 
 log = structlog.get_logger("relay")
 
@@ -93,7 +96,10 @@ async def _serve(
             source, topic, identity, event_source, start_height, progress, ending=stop_event
         )
         try:
-            await relay.run(once)
+            if config.standby:
+                await run_with_standbys(relay, Lease(database, f"relay {config.topic}"[:128]), once)
+            else:
+                await relay.run(once)
         except asyncio.CancelledError:
             log.warning("ends within a transaction, which the next relay undoes")
             raise
@@ -108,6 +114,31 @@ async def _serve(
         log.critical("ends", why=str(error))
         return EXIT_REPLACED
     return EXIT_OK
+
+
+async def run_with_standbys(relay: Relay, lease: Lease, once: bool = False) -> None:
+    """Publish while this process holds the lease, and stand by otherwise, until the relay ends."""
+    status = relay.progress
+
+    async def publish() -> None:
+        status.is_standby, status.blocked_reason = False, NOT_STARTED
+        try:
+            await relay.run(once)
+        finally:
+            status.is_standby = True
+
+    status.is_standby = True
+    task = asyncio.create_task(lease.run_while_held(publish))
+    try:
+        while not task.done():
+            await asyncio.wait([task], timeout=relay.retry_delay_s)
+            if status.is_standby:
+                status.blocked_reason = LEASE_UNAVAILABLE if lease.is_failing else ""
+                if relay.ending.is_set() and not task.done():
+                    return
+        task.result()
+    finally:
+        await cancel_and_wait(task)
 
 
 def _make_process_name() -> str:

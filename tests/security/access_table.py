@@ -361,6 +361,7 @@ ACCESS: Mapping[str, Mapping[str, Row]] = {
         **for_routes(allow(READERS), "POST /", "POST /{token}"),
         **for_routes(allow(READERS, 101), "GET /", "GET /{token}"),
         **for_routes(allow(EVERYONE, 204), "OPTIONS /", "OPTIONS /{token}"),
+        **HEALTH,
         "GET /metrics": allow(MONITORS),
     },
     "gateway": {

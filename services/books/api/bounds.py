@@ -45,3 +45,5 @@ MB.
 
 EVENTS_WITH_RECEIPTS = 50
 """Events per page when each includes its receipt of about 4 kB."""
+READY_LAG_MS = 10_000
+"""Maximum age of the latest indexed block for `/readyz`."""

@@ -38,7 +38,7 @@ class BooksDependencies:
     """The network's time zone, which determines when each day starts."""
     registry: CollectorRegistry = field(default_factory=CollectorRegistry)
     now_ms: Callable[[], int] = unix_ms
-    ready_lag_ms: int = 10_000
+    ready_lag_ms: int = bounds.READY_LAG_MS
     """Maximum age of the latest indexed block at which the service counts as caught up."""
     quiet_s: float = bounds.STREAM_QUIET_S
     """Seconds between heartbeats on an idle stream."""

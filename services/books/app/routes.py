@@ -76,6 +76,7 @@ _PATH: Final[Mapping[str, str]] = {
     "table": "^(alerts|decisions)$",
 }
 _QUERY: Final[Mapping[str, str | tuple[str, ...]]] = {
+    "scope": "^instance$",
     MIN_HEIGHT: _NUMBER,
     "from": (f"{_PLACE}|{_NUMBER}", _LEG_CURSOR),
     "before": (_PLACE, _LEG_CURSOR),

@@ -21,17 +21,18 @@ from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.client_levels import CLIENT_LEVELS
 from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, METRICS_READERS, metrics_response
 from tallystick.server.http.middleware import PRINCIPAL
+from tallystick.server.http.readiness import READINESS_QUERY, build_readiness_response, run_check
 from tallystick.server.http.route import model_response
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas
-from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies, get_viewer
+from tallystick.services.books.api.dependencies import BOOKS, get_viewer
 from tallystick.services.books.api.event_streams import STREAMS
 from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import READERS
 from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.compliance.holds.queries import count_expiring_holds
 from tallystick.services.books.database import view_models
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.control_warnings import list_control_warnings
@@ -162,14 +163,13 @@ def _read_metrics(
     )
 
 
-def find_not_ready_reasons(deps: BooksDependencies, as_of: view_models.AsOf) -> list[str]:
+def find_not_ready_reasons(as_of: view_models.AsOf, now_ms: int, ready_lag_ms: int) -> list[str]:
     """Return the reasons why the books service is not ready, or an empty list if it is."""
     if as_of == _NOTHING_INDEXED:
         return ["no block has been indexed yet"]
-    age_ms = deps.now_ms() - as_of.time_ms
-    if age_ms <= deps.ready_lag_ms:
+    if now_ms - as_of.time_ms <= ready_lag_ms:
         return []
-    return [f"the latest indexed block is {age_ms} ms old; the limit is {deps.ready_lag_ms} ms"]
+    return [f"the latest indexed block is more than {ready_lag_ms} ms old"]
 
 
 @ROUTES.add("status", "GET /v1/status", _ANY_AUTHENTICATED, refusals=(RejectReason.NOT_READY,))
@@ -179,7 +179,7 @@ async def get_status(request: web.Request) -> schemas.Status:
     viewer = get_viewer(request)
     as_of, alerts = await deps.books.run_query(_read_status, viewer)
     genesis = deps.books.genesis
-    not_ready_reasons = find_not_ready_reasons(deps, as_of)
+    not_ready_reasons = find_not_ready_reasons(as_of, deps.now_ms(), deps.ready_lag_ms)
     network_hash = genesis_hash(genesis)
     return schemas.Status(
         name=deps.name,
@@ -213,19 +213,27 @@ async def get_genesis(request: web.Request) -> web.Response:
     return web.Response(body=body, content_type="application/json")
 
 
-@ROUTES.add("readyz", "GET /readyz", None, response=schemas.Ready)
+async def report_readiness(
+    request: web.Request, books: Books, now_ms: int, ready_lag_ms: int
+) -> web.Response:
+    """Return the response to `/readyz` of a server that reads the books database."""
+    blocks: list[view_models.AsOf] = []
+
+    async def read_latest_block() -> None:
+        blocks.append(await books.run_query(_read_as_of))
+
+    if causes := await run_check(read_latest_block()):
+        return build_readiness_response(request, causes, lag_ms=None)
+    ledger_causes = find_not_ready_reasons(blocks[0], now_ms, ready_lag_ms)
+    lag_ms = max(0, now_ms - blocks[0].time_ms)
+    return build_readiness_response(request, (), ledger_causes, lag_ms=lag_ms)
+
+
+@ROUTES.add("readyz", "GET /readyz", None, response=schemas.Ready, query=READINESS_QUERY)
 async def readyz(request: web.Request) -> web.Response:
     """Readiness check. Returns 200 and the lag if the service is up to date, otherwise 503."""
     deps = request.app[BOOKS]
-    try:
-        as_of = await deps.books.run_query(_read_as_of)
-        reasons = find_not_ready_reasons(deps, as_of)
-        lag_ms = max(0, deps.now_ms() - as_of.time_ms)
-    except (OperationalError, Refused) as error:
-        reasons = [str(error)]
-        lag_ms = None
-    model = schemas.Ready(ready=not reasons, missing=reasons, lag_ms=lag_ms)
-    return model_response(model, 503 if reasons else 200)
+    return await report_readiness(request, deps.books, deps.now_ms(), deps.ready_lag_ms)
 
 
 @ROUTES.add("metrics", "GET /metrics", METRICS_READERS, media_types=METRICS_MEDIA_TYPES)

@@ -12,17 +12,21 @@ import structlog
 from aiohttp import hdrs, web
 from prometheus_client import CollectorRegistry
 
+from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal
 from tallystick.server.http import request_ids
-from tallystick.server.http.connection import set_common_headers
+from tallystick.server.http.common_routes import get_liveness
+from tallystick.server.http.connection import Connection, set_common_headers
 from tallystick.server.http.error_responses import problem, problem_from_refusal
 from tallystick.server.http.metrics import metrics_response
 from tallystick.server.http.middleware import MIDDLEWARE, MiddlewareDependencies
+from tallystick.services.books.api.bounds import READY_LAG_MS
 from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.app.routes import ROUTES
+from tallystick.services.books.app.status_handlers import report_readiness
 from tallystick.services.books.app.web3_route import ETHEREUM, RPC_HANDLER
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
@@ -58,6 +62,8 @@ def make_app(
     app[WEBSOCKETS] = OpenWebSockets()
     app[REGISTRY] = registry
     app.router.add_get("/metrics", _get_metrics)
+    app.router.add_get("/healthz", get_liveness)
+    app.router.add_get("/readyz", _get_readiness)
     for path in ("/", _JWT_PATH):
         app.router.add_post(path, _handle_rpc)
         app.router.add_get(path, _handle_websocket, allow_head=False)
@@ -88,6 +94,10 @@ def authenticate_rpc_caller(request: web.Request) -> Principal:
     return principal
 
 
+async def _get_readiness(request: web.Request) -> web.Response:
+    return await report_readiness(request, request.app[RPC_HANDLER].books, unix_ms(), READY_LAG_MS)
+
+
 async def _get_metrics(request: web.Request) -> web.Response:
     middleware = request.app[MIDDLEWARE]
     try:
@@ -100,6 +110,8 @@ async def _get_metrics(request: web.Request) -> web.Response:
 async def _handle_rpc(request: web.Request) -> web.StreamResponse:
     error_style = request.app[MIDDLEWARE].error_style
     request_ids.assign_request_id(request.headers)
+    if isinstance(connection := request.protocol, Connection):
+        connection.mark_busy()
     try:
         principal = authenticate_rpc_caller(request)
         quotas = request.app[MIDDLEWARE].quotas

@@ -53,6 +53,7 @@ class RpcHandler:
     """Handles the JSON-RPC requests of one server."""
 
     def __init__(self, books: Books, watch: BlockWatcher, version: str) -> None:
+        self.books = books
         self.assets = AssetRegistry(books.genesis)
         self.methods = MethodDispatcher(
             self.assets, version, lambda: secrets.token_bytes(MARK_BYTES)

@@ -5,7 +5,7 @@ The worker that processes them and the HTTP client are in other modules.
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -214,24 +214,14 @@ def restart_deliveries(
 # -- used by the delivery worker --
 
 
-def lease_webhooks(
-    connection: Connection, vault: Vault, now_ms: int, until_ms: int
+def load_active_webhooks(
+    connection: Connection, vault: Vault, now_ms: int, excluded: Collection[int] = ()
 ) -> list[Webhook]:
-    """Lease all webhooks that no server currently holds until `until_ms`, and return them."""
-    is_unleased = and_(WEBHOOKS.c.held_ms < now_ms, WEBHOOKS.c.state.in_((ACTIVE, PAUSED)))
-    leased = connection.execute(
-        update(WEBHOOKS)
-        .where(is_unleased)
-        .values(state=ACTIVE, held_ms=until_ms)
-        .returning(*WEBHOOKS.c)
-    )
-    return decrypt_webhooks(vault, leased.all())
-
-
-def release_lease(connection: Connection, number: int) -> None:
-    """Release the lease on a webhook, so that another server can take it immediately."""
-    statement = update(WEBHOOKS).where(WEBHOOKS.c.number == number, WEBHOOKS.c.state == ACTIVE)
-    connection.execute(statement.values(held_ms=0))
+    """End the pauses that are over, and return the active webhooks except those numbered."""
+    is_resumed = and_(WEBHOOKS.c.state == PAUSED, WEBHOOKS.c.held_ms < now_ms)
+    connection.execute(update(WEBHOOKS).where(is_resumed).values(state=ACTIVE))
+    rows = connection.execute(select(WEBHOOKS).where(WEBHOOKS.c.state == ACTIVE))
+    return decrypt_webhooks(vault, [row for row in rows if row.number not in excluded])
 
 
 def pause_webhook(connection: Connection, number: int, until_ms: int) -> None:

@@ -1,8 +1,7 @@
 """The background worker that sends new events to each webhook and retries failed deliveries.
 
 Delivery is at least once and unordered. An event's id is derived from its ledger position, so
-receivers can deduplicate. Only one server holds a webhook's lease at a time. If it dies, another
-takes over when the lease expires.
+receivers can deduplicate. Of several servers, the one that holds the lease sends.
 """
 
 import asyncio
@@ -14,17 +13,18 @@ from typing import Final, Protocol
 import structlog
 from sqlalchemy import Connection
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.delivery import DeliveryAttempt, WebhookSender
 from tallystick.services.books.webhooks.subscriptions import Delivery, Webhook
 from tallystick.services.db.connections import Database
+from tallystick.services.db.leases import Lease
 from tallystick.services.personal_data.vault import Vault
 
-LEASE_S: Final = 60.0
-"""Duration of a webhook lease. A running server releases it after half of this time."""
+RELOAD_S: Final = 30.0
+"""Interval at which a webhook is read again, with its current secrets."""
 POLL_INTERVAL_S: Final = 0.5
 """Polling interval when there is nothing to send."""
 READ_RETRY_S: Final = 5.0
@@ -71,7 +71,7 @@ class EventSource(Protocol):
 
 
 class _Suspended(Exception):
-    """The receiver has paused or disabled its webhook, which ends this server's lease on it."""
+    """The receiver has paused or disabled its webhook."""
 
 
 class WebhookWorker:
@@ -92,44 +92,39 @@ class WebhookWorker:
         self._events = events
         self._sender = sender
         self._now_ms = now_ms
-        self._delivery_tasks: dict[int, asyncio.Task[None]] = {}
+        self._lease = Lease(database, "webhooks")
         self._lease_task: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        self._lease_task = start_background_task(self._poll_leases(), "webhooks")
+        work = self._lease.run_while_held(self._deliver_all)
+        self._lease_task = start_background_task(work, "webhooks")
 
     async def stop(self) -> None:
-        """Stop sending and release all leases, so that another server can take over immediately."""
-        tasks = [*self._delivery_tasks.values(), *([self._lease_task] if self._lease_task else [])]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-        for number in self._delivery_tasks:
-            await self._database.write(subscriptions.release_lease, number)
+        """Stop sending and release the lease, so that another server can take over immediately."""
+        await cancel_and_wait(self._lease_task)
         await self._sender.close()
 
-    async def _poll_leases(self) -> None:
-        """Lease the webhooks that no server holds, and start a delivery task for each."""
-        while True:
-            try:
-                now_ms = self._now_ms()
-                until_ms = now_ms + int(1_000 * LEASE_S)
-                webhooks = await self._database.write(
-                    subscriptions.lease_webhooks, self._vault, now_ms, until_ms
-                )
-                for webhook in webhooks:
-                    self._delivery_tasks[webhook.number] = start_background_task(
-                        self._deliver_while_leased(webhook), f"webhook {webhook.number}"
-                    )
-            except OperationalError as error:
-                log.warning("webhook delivery is waiting for the database", why=str(error))
-            await asyncio.sleep(POLL_INTERVAL_S)
+    async def _deliver_all(self) -> None:
+        """Keep one delivery task running for each active webhook."""
+        tasks: dict[int, asyncio.Task[None]] = {}
+        try:
+            while True:
+                tasks = {number: task for number, task in tasks.items() if not task.done()}
+                try:
+                    for webhook in await self._database.write(
+                        subscriptions.load_active_webhooks, self._vault, self._now_ms(), set(tasks)
+                    ):
+                        tasks[webhook.number] = start_background_task(
+                            self._deliver_until_reload(webhook), f"webhook {webhook.number}"
+                        )
+                except OperationalError as error:
+                    log.warning("webhook delivery is waiting for the database", why=str(error))
+                await asyncio.sleep(POLL_INTERVAL_S)
+        finally:
+            await asyncio.gather(*map(cancel_and_wait, tasks.values()))
 
-    async def _deliver_while_leased(self, webhook: Webhook) -> None:
-        """Deliver a webhook's events while this server holds its lease. Stop and release the lease
-        after half of the lease time.
-        """
-        deadline = time.monotonic() + LEASE_S / 2
+    async def _deliver_until_reload(self, webhook: Webhook) -> None:
+        deadline = time.monotonic() + RELOAD_S
         try:
             while time.monotonic() < deadline:
                 try:
@@ -144,14 +139,11 @@ class WebhookWorker:
                 if not had_retries and advanced == webhook:
                     await asyncio.sleep(POLL_INTERVAL_S)
                 webhook = advanced
-            await self._database.write(subscriptions.release_lease, webhook.number)
         except _Suspended as suspended:
             log.warning("webhook suspended", webhook=webhook.number, why=str(suspended))
         except OperationalError as error:
             log.warning("webhook delivery delayed", webhook=webhook.number, why=str(error))
-        # If the webhook has been leased again, the entry belongs to a newer task.
-        if self._delivery_tasks.get(webhook.number) is asyncio.current_task():
-            del self._delivery_tasks[webhook.number]
+            await asyncio.sleep(self._retry_s)
 
     async def _send_new_events(self, webhook: Webhook) -> Webhook:
         """Send the next batch of new events. Return the webhook with the cursors up to which all
@@ -218,6 +210,7 @@ class WebhookWorker:
         now_ms = self._now_ms()
 
         def store_results(connection: Connection) -> None:
+            self._lease.check_held(connection)
             position = None if advanced is None else advanced.position
             if advanced is not None and advanced.approval_event != webhook.approval_event:
                 subscriptions.save_approval_cursor(connection, advanced)

@@ -71,9 +71,8 @@ WEBHOOKS: Final = Table(
 `sealed` contains the signing secrets and the creator, whose access rights determine the events
 sent. `maker` is a search token for listing a creator's webhooks. `account` restricts events to one
 account, or is NULL for all the creator's accounts. `position` is how far events have been queued.
-`held_ms` is the end of the lease that ensures only one server sends. `events` lists the kinds of
-events to send, separated by commas. `approval_event` is the last of `APPROVAL_EVENTS` that has been
-queued.
+`held_ms` is the end of a pause. `events` lists the kinds of events to send, separated by commas.
+`approval_event` is the last of `APPROVAL_EVENTS` that has been queued.
 """
 
 DELIVERIES: Final = Table(

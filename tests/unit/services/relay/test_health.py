@@ -36,6 +36,7 @@ async def test_waiting_relay_reports_not_ready_status_and_its_lag() -> None:
             assert "tallystick_relay_lag_blocks 5.0" in lines
             progress.blocked_reason = ""
             assert (await client.get("/readyz")).status == 200
-            assert (await client.get("/readyz")).status == 200  # only the books database is down
+            body = await (await client.get("/readyz")).json()
+            assert (body["ready"], body["missing"]) == (False, ["the database is unavailable"])
     finally:
         await server.stop()

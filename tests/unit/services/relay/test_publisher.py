@@ -14,11 +14,14 @@ import pytest
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
 from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.db.connections import open_database
+from tallystick.services.db.leases import Lease
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Entry, Event, Message
 from tallystick.services.relay.errors import KafkaUnavailable, RelayMisconfigured, RelayReplaced
 from tallystick.services.relay.event_reader import EventBatch
 from tallystick.services.relay.publisher import Relay
+from tallystick.services.relay.service import run_with_standbys
 
 IDENTITY = RelayIdentity("entries", "ab" * 32, None, "customers", "first")
 BLOCKS = 40
@@ -164,13 +167,40 @@ async def test_second_relay_replaces_first() -> None:
     assert kafka.ids == EVENT_IDS
 
 
+async def test_replaced_relay_stands_by_and_takes_over_again(tmp_path) -> None:
+    kafka, database = FakeKafka(), open_database(f"sqlite:///{tmp_path}/books.sqlite")
+    first = make_relay(kafka, source=FakeSource(height=5))
+    first.retry_delay_s = first.poll_interval_s = 0.01
+    task = asyncio.create_task(run_with_standbys(first, Lease(database, "relay", 0.3)))
+
+    async def wait_until(condition) -> None:
+        async with asyncio.timeout(60):
+            while not condition():
+                await asyncio.sleep(0.01)
+
+    await wait_until(lambda: kafka.ids)
+    other_lease = Lease(database, "relay", 600)
+    assert await other_lease.try_acquire()
+    await wait_until(lambda: first.progress.is_standby and not first.progress.blocked_reason)
+    second = make_relay(
+        kafka, source=FakeSource(height=20), owner=replace(IDENTITY, relay="second")
+    )
+    await run_with_standbys(second, other_lease, once=True)
+    first.source.height = BLOCKS
+    await wait_until(lambda: len(kafka.ids) >= len(EVENT_IDS))
+    first.ending.set()
+    await task
+    await database.close()
+    assert kafka.ids == EVENT_IDS
+
+
 async def test_relay_waits_after_database_rollback_and_sends_no_duplicates() -> None:
     kafka, books = FakeKafka(), FakeSource()
     await make_relay(kafka, source=books).run(once=True)
     books.height = 7
     second_relay = make_relay(kafka, source=books)
     task = asyncio.create_task(second_relay.run(once=True))
-    while "rolled back" not in second_relay.progress.blocked_reason:
+    while "rolled back" not in second_relay.progress.blocking_error:
         await asyncio.sleep(0)
     books.height = BLOCKS
     await task

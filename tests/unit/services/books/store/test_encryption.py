@@ -96,7 +96,8 @@ async def test_legacy_data_is_readable_after_encryption(database, vault):
         9,
     )
     assert [
-        leased.viewer for leased in await database.write(subscriptions.lease_webhooks, vault, 1, 2)
+        active.viewer
+        for active in await database.write(subscriptions.load_active_webhooks, vault, 1)
     ] == [
         BANK,
         APP,

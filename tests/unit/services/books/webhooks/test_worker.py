@@ -22,6 +22,7 @@ from tallystick.services.books.webhooks.delivery import (
 from tallystick.services.books.webhooks.signatures import build_signature_headers
 from tallystick.services.books.webhooks.worker import Event, WebhookWorker
 from tallystick.services.db.connections import open_database
+from tallystick.services.db.leases import Lease
 
 BANK = Viewer("token:bank-a", participant=2)
 
@@ -247,14 +248,22 @@ async def test_worker_retries_while_books_are_not_ready(database, vault, receive
     assert not loop_errors
 
 
-async def test_webhook_is_leased_to_one_server_at_a_time(database, vault, receiver):
-    webhook = await add_webhook(database, vault, receiver)
-    assert [
-        leased.number
-        for leased in await database.write(subscriptions.lease_webhooks, vault, 1_000, 61_000)
-    ] == [webhook.number]
-    assert await database.write(subscriptions.lease_webhooks, vault, 30_000, 90_000) == []
-    assert await database.write(subscriptions.lease_webhooks, vault, 61_001, 121_001) != []
+async def test_standby_sends_once_the_other_server_has_released_the_lease(
+    database, vault, receiver
+):
+    await add_webhook(database, vault, receiver)
+    worker = make_worker(database, vault, receiver, FakeEventSource(3))
+    await worker._lease.try_acquire()  # on SQLite, a first attempt always succeeds
+    await worker._lease.release()
+    other_server = Lease(database, "webhooks", 600)
+    assert await other_server.try_acquire()
+    await worker.start()
+    await asyncio.sleep(0.6)
+    assert not receiver.told
+    await other_server.release()
+    await receiver.until(lambda: len(receiver.told) >= 3)
+    await worker.stop()
+    assert sorted(number for _, number in receiver.told) == [1, 2, 3]
 
 
 async def test_webhook_is_inaccessible_to_other_banks(database, vault, receiver):
@@ -293,7 +302,7 @@ async def test_http_410_disables_webhook_until_resumed(database, vault, receiver
     receiver.status = 410
     subscription = await run_first_batch(database, vault, receiver, webhook)
     assert (subscription.state, subscription.waiting, subscription.given_up) == ("disabled", 0, 32)
-    assert await database.write(subscriptions.lease_webhooks, vault, 10**12, 10**13) == []
+    assert await database.write(subscriptions.load_active_webhooks, vault, 10**12) == []
     assert receiver.refused == 32
     await database.write(subscriptions.restart_deliveries, vault, BANK, webhook.number, 1_000)
     await assert_delivers_all(database, vault, receiver, 1_000)
@@ -308,7 +317,7 @@ async def test_retry_after_header_delays_retries_and_new_events(database, vault,
     assert {delivery.next_ms for delivery in await list_undelivered(database, vault, webhook)} == {
         121_000
     }
-    assert await database.write(subscriptions.lease_webhooks, vault, 120_999, 200_000) == []
+    assert await database.write(subscriptions.load_active_webhooks, vault, 120_999) == []
     await assert_delivers_all(database, vault, receiver, 121_001)
 
 
