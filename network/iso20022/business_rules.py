@@ -265,7 +265,8 @@ def find_header_mismatches(
     header.
     """
     variant = header.definition.removeprefix(definition)
-    allowed_variants = _PACS_009_VARIANTS if definition == "pacs.009.001.08" else ("",)
+    is_bank_transfer = definition.startswith("pacs.009")
+    allowed_variants = _PACS_009_VARIANTS if is_bank_transfer else ("",)
     if not header.definition.startswith(definition) or variant not in allowed_variants:
         yield (
             "MsgDefIdr",
@@ -281,7 +282,7 @@ def find_header_mismatches(
             header.definition,
             f"does not match the document, which {verb} UndrlygCstmrCdtTrf",
         )
-    if definition == "pacs.009.001.08" and ".adv" in (header.service or ""):
+    if is_bank_transfer and ".adv" in (header.service or ""):
         yield (
             "BizSvc",
             header.service,

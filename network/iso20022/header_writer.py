@@ -2,7 +2,7 @@
 
 import re
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 
 from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.values import Agent, Header
@@ -82,6 +82,9 @@ def build_header(
     an identifier defaults to this bank.
     """
     own_agent = agent_element("FIId", responder.agent)
+    created = datetime_element("CreDt", now)
+    if original_header.version == "head.001.001.01":  # its schema requires the suffix Z
+        created = datetime_element("CreDt", now.astimezone(UTC)).replace("+00:00", "Z")
     content = parent_element(
         "AppHdr",
         parent_element("Fr", agent_element("FIId", sender) or own_agent),
@@ -89,6 +92,6 @@ def build_header(
         build_id_element("BizMsgIdr", message_id),
         text_element("MsgDefIdr", definition),
         text_element("BizSvc", service),
-        datetime_element("CreDt", now),
+        created,
     )
     return content.replace("<AppHdr>", f'<AppHdr xmlns="{NAMESPACE}{original_header.version}">', 1)

@@ -243,6 +243,24 @@ Cheque = ChqTp?:/CCHQ/CCCH/BCHQ/DRFT/ELDR ChqNb?:35 ChqFr?:NamedAddress DlvryMtd
 """
 """The groups in which pain.001.001.03, which most SEPA software writes, differs from version 09."""
 
+_HEAD_001_01: Final = """
+Header02 = CharSet?:any_text Fr:Side To:Side BizMsgIdr:35 MsgDefIdr:35 BizSvc?:35 CreDt:moment CpyDplct?:/CODU/COPY/DUPL PssblDplct?:yes Prty?:any_text Sgntr?:free Rltd?:EarlierHeader02
+Institution = BICFI?:bic_2009 ClrSysMmbId?:ClearingMember Nm?:140 PstlAdr?:Address Othr?:Number
+Organisation = AnyBIC?:bic_2009 Othr*:Number
+"""
+"""The groups in which head.001.001.01, which T2 uses, differs from version 02. Its addresses,
+branches and contacts are those of pain.001.001.03.
+"""
+
+_HEAD_001_04: Final = """
+Address = AdrTp?:AddressType CareOf?:140 Dept?:70 SubDept?:70 StrtNm?:140 BldgNb?:16 BldgNm?:140 Flr?:70 UnitNb?:16 PstBx?:16 Room?:70 PstCd?:16 TwnNm?:140 TwnLctnNm?:140 DstrctNm?:140 CtrySubDvsn?:35 Ctry?:country AdrLine*7:70
+Contact = NmPrfx?:/DOCT/MADM/MISS/MIST/MIKS Nm?:140 PhneNb?:phone MobNb?:phone FaxNb?:phone URLAdr?:2048 EmailAdr?:256 EmailPurp?:35 JobTitl?:35 Rspnsblty?:35 Dept?:70 Othr*:Channel PrefrdMtd?:/MAIL/FAXX/LETT/CELL/ONLI/PHON
+Organisation = AnyBIC?:bic LEI?:lei Othr*:LongNumber
+Person = DtAndPlcOfBirth?:Birth Othr*:LongNumber
+LongNumber = Id:256 SchmeNm?:code4 Issr?:35
+"""
+"""The groups in which head.001.001.04 differs from version 03."""
+
 _2019: Final = _PEOPLE, _PAYING, _REMITTANCE, _TRANSFERS, _ABOUT_TRANSFERS
 _GROUPS: Final = compile_groups(*_2019, _HEADERS, _RESOLUTION, _BUSINESS_DAY)
 
@@ -260,10 +278,12 @@ DOCUMENTS: Final[dict[str, Group]] = {
     "pain.001.001.03": compile_groups(*_2019, _PAIN_001_03)["Pain001"],
     "pain.001.001.09": _GROUPS["Pain001"],
 }
-"""The content of a Document, by message name."""
+"""The content of a Document, by message name. See also `versions.BASE_VERSIONS`."""
 
 HEADERS: Final[dict[str, Group]] = {
+    "head.001.001.01": compile_groups(*_2019, _HEADERS, _PAIN_001_03, _HEAD_001_01)["Header02"],
     "head.001.001.02": _GROUPS["Header02"],
     "head.001.001.03": _GROUPS["Header03"],
+    "head.001.001.04": compile_groups(_PEOPLE, _HEADERS, _HEAD_001_04)["Header03"],
 }
 """The content of an AppHdr, by header version."""

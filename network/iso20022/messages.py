@@ -14,6 +14,7 @@ from tallystick.network.iso20022.document_reader import DocumentReader
 from tallystick.network.iso20022.errors import Fault, Unreadable
 from tallystick.network.iso20022.structure_notation import FREE, Group
 from tallystick.network.iso20022.values import Content, Header
+from tallystick.network.iso20022.versions import BASE_VERSIONS
 from tallystick.network.iso20022.xml_parser import parse, parse_incrementally
 
 if TYPE_CHECKING:
@@ -49,6 +50,14 @@ class Message:
     def content_hash(self) -> bytes:
         """A 32-byte hash that is equal for two messages exactly if their content is equal."""
         return self.hash_of_parts or canonical.content_hash(self.canonical)
+
+
+def convert_to_base_version(message: Message) -> Message:
+    """Return a message of a later version in its base version. Only the namespace changes."""
+    if (base := BASE_VERSIONS.get(message.name)) is None:
+        return message
+    document = message.canonical.replace(message.name.encode(), base.encode(), 1)
+    return replace(message, name=base, canonical=document)
 
 
 def read(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> tuple[Message, ...]:
@@ -129,10 +138,9 @@ class _MessageFinder:
         if tag == "AppHdr":
             self._report_orphan_header()
         split_orders = self._split_orders and self._message_name.startswith("pain.001.")
-        self._reader = DocumentReader(
-            tag, namespace, definitions.get(self._message_name, FREE), line, split_orders
-        )
-        if self._message_name not in definitions:
+        definition = definitions.get(BASE_VERSIONS.get(self._message_name, self._message_name))
+        self._reader = DocumentReader(tag, namespace, definition or FREE, line, split_orders)
+        if definition is None:
             self._reader.record_error(
                 tag,
                 self._message_name,
@@ -270,6 +278,12 @@ def _build_message(
             header_reader.record_error(
                 f"AppHdr/{path}", value, rule, element.line if element else header_reader.line
             )
+    if base := BASE_VERSIONS.get(name):
+        hint = f" ({name} is supported only with the content that {base} allows)"
+        reader.errors = [
+            replace(fault, rule=fault.rule + hint) if fault.structural else fault
+            for fault in reader.errors
+        ]
     readers = [part for part in (header_reader, reader) if part is not None]
     reference = _find_message_id(reader, header_reader)
     if any(part.errors for part in readers):

@@ -1,12 +1,34 @@
-"""Converts elements of pain.001.001.03 (2009) to their form in the 2019 message versions.
+"""Relates earlier and later message versions to those in `message_definitions`.
 
-Input and output are canonical XML, in which `<` never occurs inside a text.
+Conversions work on canonical XML, in which `<` never occurs inside a text.
 """
 
 import re
 from typing import Final
 
 PAIN_001_2009: Final = "pain.001.001.03"
+
+BASE_VERSIONS: Final = {
+    f"{base[:-2]}{version:02}": base
+    for base, newest in {
+        "pacs.002.001.10": 16,
+        "pacs.004.001.10": 15,
+        "pacs.008.001.08": 14,
+        "pacs.009.001.08": 13,
+        "pacs.028.001.03": 7,
+        "camt.029.001.09": 14,
+        "camt.056.001.08": 12,
+        "camt.060.001.05": 7,
+        "pain.001.001.09": 13,
+    }.items()
+    for version in range(int(base[-2:]) + 1, newest + 1)
+}
+"""The later versions that are accepted, each with the version whose definition validates it.
+
+An element that a later version has added or restructured is refused, so none is dropped, or escapes
+screening or erasure. Before adding a version, check in its schema that the elements which it shares
+with the base version have kept their order and meaning.
+"""
 
 _RENAMED: Final = {
     "BIC": "BICFI",

@@ -54,7 +54,7 @@ class IsoConfig:
     """BICs by country and national bank code, such as `DE37040044`. They identify the bank of an
     IBAN in an order without a BIC, and this bank's own IBANs."""
     order_status: Literal["pacs.002", "pain.002"] = "pacs.002"
-    """The message that answers a pain.001.001.09. Version 03 always gets pain.002."""
+    """The message that answers a pain.001. Version 03 always gets pain.002."""
 
     account: str = ""
     """The ledger account to pay from, as 40 hex digits. If empty, the bank's root account is

@@ -62,7 +62,7 @@ class GatewayResponses:
 
         Args:
             folder: Where responses are published, or None if they are only served on request.
-            pain_002: Answer pain.001.001.09 with pain.002. Version 03 always gets pain.002.
+            pain_002: Answer a pain.001 with pain.002. Version 03 always gets pain.002.
         """
         self._use_pain_002 = pain_002
         self._database = database
@@ -366,7 +366,7 @@ class GatewayResponses:
 
     def _should_use_pain_002(self, message: Message) -> bool:
         name = message.name
-        return name == PAIN_001_2009 or (self._use_pain_002 and name == "pain.001.001.09")
+        return name == PAIN_001_2009 or (self._use_pain_002 and name.startswith("pain.001"))
 
     def _encrypt_replies(self, replies: Sequence[Reply]) -> list[message_store.Answer]:
         now_ms = self._now_ms()

@@ -10,16 +10,17 @@ same commitment for the same message. `receiver` is the other side.
 """
 
 import asyncio
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from secrets import token_bytes
-from typing import Final, TypeVar
+from time import monotonic
+from typing import Final
 
 from msgspec import structs
 
 from tallystick.network.iso20022.canonical_form import content_hash
 from tallystick.network.iso20022.message_commitment import SALT_BYTES, message_root
-from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.messages import Message, convert_to_base_version
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
@@ -49,7 +50,12 @@ from tallystick.services.iso.store.interbank_store import Key, NewMessage, Side,
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.personal_data.vault import Vault
 
-T = TypeVar("T", AnnouncedPayment, Notice)
+BATCH_BYTES_MIN: Final = 32 * 1024
+"""Size below which a batch that fails is not made smaller."""
+QUICK_BATCH_S: Final = 3.0
+"""A batch that is answered this quickly could be twice as large within the receiver's timeout."""
+SENDING_S_MAX: Final = 60.0
+"""How long one call starts new batches, so that it ends within `handovers.RESULT_TTL_S`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +107,7 @@ class DeliveryFailure:
 RETRYABLE: Final = ""
 """The reason code of a temporary failure."""
 _NOT_STORED: Final = DeliveryFailure("NOOR", "the payer's gateway does not have the message")
+_NOT_SENT: Final = DeliveryFailure(RETRYABLE, "earlier messages are still being sent to it")
 _RESENT: Final = DeliveryFailure(RETRYABLE, "the message was sent again")
 
 
@@ -114,6 +121,8 @@ class InterbankSender:
         self._descriptors = descriptors
         self._database = database
         self._vault = vault
+        self._batch_bytes: dict[int, int] = {}
+        """The current size limit of a batch, by bank."""
         self.client = GatewayClient()
 
     async def hand_over(
@@ -137,8 +146,7 @@ class InterbankSender:
             if isinstance(payment, DeliveryFailure)
         }
         contents = {payment.payment: _require_content(payment.message) for payment in payments}
-        for batch in _split_into_batches(sendable):
-            results |= await self._send_batch(bank, Batch(1, batch, ()), contents)
+        results |= await self._send_in_batches(bank, sendable, contents)
         return [results[payment.payment] for payment in payments]
 
     async def tell(
@@ -152,17 +160,16 @@ class InterbankSender:
             Notice(
                 PaymentId(notice.notice),
                 PaymentId(notice.about),
-                notice.message.name,
-                notice.message.canonical,
-                header_to_wire(notice.message.header),
+                message.name,
+                message.canonical,
+                header_to_wire(message.header),
             )
             for notice in notices
             if notice.notice not in oversized
+            for message in [convert_to_base_version(notice.message)]
         ]
         contents = {notice.notice: _require_content(notice.message) for notice in notices}
-        results: dict[bytes, bytes | DeliveryFailure] = {**oversized}
-        for batch in _split_into_batches(wire_notices):
-            results |= await self._send_batch(bank, Batch(1, (), batch), contents)
+        results = {**oversized, **await self._send_in_batches(bank, wire_notices, contents)}
         ordered_results = [results[notice.notice] for notice in notices]
         return [
             result if isinstance(result, DeliveryFailure) else None for result in ordered_results
@@ -177,9 +184,7 @@ class InterbankSender:
             Notice(message_id, message_id, RESEND_REQUEST, b"-", None)  # type: ignore[arg-type]
             for message_id in payments
         ]
-        replies: dict[bytes, bytes | DeliveryFailure] = {}
-        for batch in _split_into_batches(requests):
-            replies |= await self._send_batch(bank, Batch(1, (), batch), {})
+        replies = await self._send_in_batches(bank, requests, {})
         return [_to_resend_status(replies[message_id]) for message_id in payments]
 
     async def resend(
@@ -199,39 +204,62 @@ class InterbankSender:
         }
         until_ms = now_ms + 2 * bounds.CLOCK_MS
         announced = [structs.replace(payment, until_ms=until_ms) for payment, _ in stored_payments]
-        results: dict[bytes, bytes | DeliveryFailure] = {}
-        for batch in _split_into_batches(announced):
-            results |= await self._send_batch(bank, Batch(1, batch, ()), contents)
+        results = await self._send_in_batches(bank, announced, contents)
         return [_to_resend_status(results.get(message_id, _NOT_STORED)) for message_id in payments]
 
     async def close(self) -> None:
         """Close the connections."""
         await self.client.close()
 
+    async def _send_in_batches(
+        self,
+        bank: int,
+        messages: Sequence[AnnouncedPayment | Notice],
+        contents: dict[bytes, Content],
+    ) -> dict[bytes, bytes | DeliveryFailure]:
+        """Send messages to another bank. For each, return its hash commitment or why delivery
+        failed.
+
+        A slow link cannot carry a full batch within the receiver's timeout. A batch that gets no
+        response is therefore retried at a quarter of its size, and quick ones raise the limit.
+        """
+        results: dict[bytes, bytes | DeliveryFailure] = {}
+        failure, deadline_s = _NOT_SENT, monotonic() + SENDING_S_MAX
+        while messages and (started_s := monotonic()) < deadline_s:
+            limit = self._batch_bytes.get(bank, bounds.BATCH_BYTES_MAX)
+            count, size = _measure_batch(messages, limit)
+            try:
+                results |= await self._send_batch(bank, _build_batch(messages[:count]), contents)
+            except (Refused, GatewayUnavailable, OperationalError) as error:
+                reason = error.detail if isinstance(error, Refused) else str(error)
+                failure = DeliveryFailure(RETRYABLE, reason)
+                can_shrink = count > 1 and size > BATCH_BYTES_MIN
+                if not (can_shrink and isinstance(error, GatewayUnavailable)):
+                    break
+                self._batch_bytes[bank] = max(size // 4, BATCH_BYTES_MIN)
+                continue
+            messages, failure = messages[count:], _NOT_SENT
+            if messages and monotonic() - started_s < QUICK_BATCH_S:
+                self._batch_bytes[bank] = min(2 * limit, bounds.BATCH_BYTES_MAX)
+        return dict.fromkeys(_index_messages(_build_batch(messages)), failure) | results
+
     async def _send_batch(
         self, bank: int, batch: Batch, contents: dict[bytes, Content]
     ) -> dict[bytes, bytes | DeliveryFailure]:
-        """Send one batch of messages to another bank and store its acknowledgements. For each
-        message, return its hash commitment or why delivery failed.
-        """
-        ids = [*_index_messages(batch)]
-        try:
-            descriptor = await self._descriptors.get_approved_descriptor(bank)
-            own_descriptor = self._own.card
-            envelope = await asyncio.to_thread(
-                encrypt_and_sign_envelope, batch, own_descriptor, self._own.signing_key, descriptor
-            )
-            response = ANSWER.decode(await self.client.post_envelope(descriptor, envelope))
-            if response.card is not None and response.card.bank == bank:
-                await self._descriptors.store_received(response.card)
-                descriptor = response.card
-            results = await asyncio.to_thread(
-                _verify_response, batch, response, own_descriptor, descriptor
-            )
-            await self._store_acknowledged(bank, batch, response, contents)
-        except (Refused, GatewayUnavailable, OperationalError) as error:
-            reason = error.detail if isinstance(error, Refused) else str(error)
-            return dict.fromkeys(ids, DeliveryFailure(RETRYABLE, reason))
+        """Send one batch, store its acknowledgements, and return the result of each message."""
+        descriptor = await self._descriptors.get_approved_descriptor(bank)
+        own_descriptor = self._own.card
+        envelope = await asyncio.to_thread(
+            encrypt_and_sign_envelope, batch, own_descriptor, self._own.signing_key, descriptor
+        )
+        response = ANSWER.decode(await self.client.post_envelope(descriptor, envelope))
+        if response.card is not None and response.card.bank == bank:
+            await self._descriptors.store_received(response.card)
+            descriptor = response.card
+        results = await asyncio.to_thread(
+            _verify_response, batch, response, own_descriptor, descriptor
+        )
+        await self._store_acknowledged(bank, batch, response, contents)
         return results
 
     async def _store_acknowledged(
@@ -293,8 +321,11 @@ def _find_precheck_failure(payment: OutboundPayment) -> DeliveryFailure | None:
 
 
 def _to_announced_payment(payment: OutboundPayment) -> AnnouncedPayment:
-    """Convert an outgoing payment to its wire format, with a fresh salt."""
-    message = payment.message
+    """Convert an outgoing payment to its wire format, with a fresh salt.
+
+    Every gateway and payment hub can read the base version of its message.
+    """
+    message = convert_to_base_version(payment.message)
     return AnnouncedPayment(
         payment.payment,  # type: ignore[arg-type]
         payment.payer,  # type: ignore[arg-type]
@@ -315,21 +346,19 @@ def _require_content(message: Message) -> Content:
     return message.content
 
 
-def _split_into_batches(messages: Sequence[T]) -> Iterator[tuple[T, ...]]:
-    """Split messages into batches that fit in one request. Oversized messages were rejected
-    earlier.
-    """
-    batch: list[T] = []
-    size = 0
-    for message in messages:
-        size += len(message.document)
-        if batch and (size > bounds.BATCH_BYTES_MAX or len(batch) == bounds.PAYMENTS_MAX):
-            yield tuple(batch)
-            batch = []
-            size = len(message.document)
-        batch.append(message)
-    if batch:
-        yield tuple(batch)
+def _measure_batch(messages: Sequence[AnnouncedPayment | Notice], limit: int) -> tuple[int, int]:
+    """Return how many of the first messages fit in `limit` bytes (at least one), and their size."""
+    count = size = 0
+    for message in messages[: bounds.PAYMENTS_MAX]:
+        if count and size + len(message.document) > limit:
+            break
+        count, size = count + 1, size + len(message.document)
+    return count, size
+
+
+def _build_batch(messages: Sequence[AnnouncedPayment | Notice]) -> Batch:
+    payments = tuple(message for message in messages if isinstance(message, AnnouncedPayment))
+    return Batch(1, payments, tuple(message for message in messages if isinstance(message, Notice)))
 
 
 def _index_messages(batch: Batch) -> dict[bytes, AnnouncedPayment | Notice]:

@@ -5,7 +5,10 @@ from tallystick.services.iso.interbank.envelope import WireHeader
 
 
 def header_to_wire(header: Header | None) -> WireHeader | None:
-    """Return the fields of a header that are sent to the other bank."""
+    """Return the fields of a header that are sent to the other bank.
+
+    Versions 01 and 04 are sent as 02, which has the same fields and which every gateway can write.
+    """
     if header is None:
         return None
     sender = header.sender
@@ -14,9 +17,8 @@ def header_to_wire(header: Header | None) -> WireHeader | None:
         if sender is None
         else (sender.bic, sender.lei, sender.clearing_system, sender.member_id, sender.name)
     )
-    return WireHeader(
-        header.version, header.message_id, header.service, header.created, sender_fields
-    )
+    version = header.version if header.version == "head.001.001.03" else "head.001.001.02"
+    return WireHeader(version, header.message_id, header.service, header.created, sender_fields)
 
 
 def header_from_wire(head: WireHeader | None, definition: str) -> Header | None:

@@ -10,7 +10,7 @@ import re
 from typing import Final
 from uuid import UUID
 
-from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.messages import Message, convert_to_base_version
 from tallystick.network.iso20022.values import (
     Agent,
     BankTransfer,
@@ -24,6 +24,7 @@ from tallystick.network.iso20022.values import (
     Return,
     StatusRequest,
 )
+from tallystick.network.iso20022.versions import BASE_VERSIONS
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import fail_invariant
@@ -37,6 +38,11 @@ PAYMENT_CONTENT_TYPES: Final = {
     "pain.001.001.09": Initiation,
 }
 """The message types that move money, and their content classes. In a pain.001, each order does."""
+PAYMENT_CONTENT_TYPES.update(
+    (name, PAYMENT_CONTENT_TYPES[base])
+    for name, base in BASE_VERSIONS.items()
+    if base in PAYMENT_CONTENT_TYPES
+)
 
 _QUERIES: Final = (BusinessDayRequest, ReportRequest, StatusRequest)
 _MESSAGE: Final = Tag(b"tallystick/iso/message")
@@ -138,7 +144,7 @@ def deduplication_hash(message: Message) -> bytes:
     if not is_payment_message(message):
         return message.content_hash
     volatile_part = _ORDER_HEADER if message.order else _GROUP_HEADER_IDS
-    return _OTHER.hash(volatile_part.sub(b"", message.canonical, count=1))
+    return _OTHER.hash(volatile_part.sub(b"", convert_to_base_version(message).canonical, count=1))
 
 
 def get_uetr(message: Message) -> str | None:

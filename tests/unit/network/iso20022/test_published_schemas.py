@@ -3,7 +3,7 @@ published samples get the expected results.
 """
 
 import json
-from dataclasses import fields
+from dataclasses import fields, is_dataclass
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -17,10 +17,17 @@ from tallystick.network.iso20022.field_formats import FieldFormat
 from tallystick.network.iso20022.message_definitions import DOCUMENTS, HEADERS
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.structure_notation import UNBOUNDED, Group
+from tallystick.network.iso20022.versions import BASE_VERSIONS
 from tallystick.network.iso20022.xsd_validation import Schemas
 from tests.unit.network.iso20022.samples import BODIES, WITHOUT_SCHEMA, sample_with_header
 
 XS = "{http://www.w3.org/2001/XMLSchema}"
+HEADERS_WITHOUT_SCHEMA = ("head.001.001.01", "head.001.001.04")
+WITHOUT_BINDING = {
+    *("pacs.002.001.16", "pacs.004.001.12", "pacs.004.001.15", "pacs.008.001.14"),
+    *("pacs.009.001.13", "pacs.028.001.07", "camt.029.001.14", "camt.056.001.12"),
+    "pain.001.001.13",
+}
 
 # No probe has whitespace around a date, because the standard strips it and libxml2 does not.
 PROBES = [
@@ -198,12 +205,37 @@ def assert_matches_schema(
         )
 
 
-@pytest.mark.parametrize("name", WITHOUT_SCHEMA)
-def test_other_versions_match_generated_bindings(name: str) -> None:
+def import_binding(name: str) -> Any:
+    """Return the class that pyiso20022 has generated from a schema's root element."""
     module = name.replace(".", "_")
-    pending = [
-        (import_module(f"pyiso20022.{name[:4]}.{module}.{module}").Document, DOCUMENTS[name])
-    ]
+    classes = import_module(f"pyiso20022.{name[:4]}.{module}.{module}")
+    return classes.AppHdr if name in HEADERS else classes.Document
+
+
+@pytest.mark.rotating(one_in=8)
+@pytest.mark.parametrize("name", sorted(BASE_VERSIONS.keys() - WITHOUT_BINDING))
+def test_later_version_keeps_order_of_shared_elements(name: str) -> None:
+    pending, seen = [(import_binding(name), DOCUMENTS[BASE_VERSIONS[name]])], set()
+    while pending:
+        binding, definition = pending.pop()
+        is_group = isinstance(definition, Group) and not definition.free and is_dataclass(binding)
+        if not is_group or (binding, id(definition)) in seen:
+            continue
+        seen.add((binding, id(definition)))
+        hints = get_type_hints(binding)
+        elements = {field.metadata["name"]: hints[field.name] for field in fields(binding)}
+        shared = [tag for tag in elements if tag in definition.parts]
+        assert shared == [tag for tag in definition.parts if tag in elements], definition.name
+        assert all(part.tag in elements for part in definition.required), definition.name
+        for tag in shared:
+            inner_types = (arg for arg in get_args(elements[tag]) if arg is not type(None))
+            pending.append((next(inner_types, elements[tag]), definition.parts[tag].content))
+    assert len(seen) > 30
+
+
+@pytest.mark.parametrize("name", [*WITHOUT_SCHEMA, *HEADERS_WITHOUT_SCHEMA])
+def test_other_versions_match_generated_bindings(name: str) -> None:
+    pending = [(import_binding(name), (DOCUMENTS | HEADERS)[name])]
     seen = set()
     while pending:
         binding, definition = pending.pop()
@@ -223,10 +255,12 @@ def test_other_versions_match_generated_bindings(name: str) -> None:
             assert (get_origin(hint) is list) == (part.max_occurs > 1), (definition.name, part.tag)
             inner_types = (arg for arg in get_args(hint) if arg is not type(None))
             pending.append((next(inner_types, hint), part.content))
-    assert len(seen) > 30
+    assert len(seen) > (15 if name in HEADERS else 30)
 
 
-@pytest.mark.parametrize("name", sorted({*DOCUMENTS, *HEADERS} - {*WITHOUT_SCHEMA}))
+@pytest.mark.parametrize(
+    "name", sorted({*DOCUMENTS, *HEADERS} - {*WITHOUT_SCHEMA, *HEADERS_WITHOUT_SCHEMA})
+)
 def test_definitions_match_published_schema(published_dir: Path, name: str) -> None:
     path = published_dir / "xsd" / f"{name}.xsd"
     if name == "camt.018.001.05" and not path.exists():

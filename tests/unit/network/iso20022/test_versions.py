@@ -1,9 +1,14 @@
 """Tests that the message versions and spellings used by other systems are accepted."""
 
+from datetime import datetime
+
 import pytest
 
 from tallystick.network.iso20022.errors import Unreadable
-from tallystick.network.iso20022.messages import NAMESPACE, read
+from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.iso20022.messages import NAMESPACE, convert_to_base_version, read
+from tallystick.network.iso20022.status_writer import build_payment_status_report
+from tallystick.network.iso20022.versions import BASE_VERSIONS
 from tallystick.network.iso20022.xsd_validation import Schemas
 from tests.unit.network.iso20022.samples import (
     HEADER,
@@ -34,6 +39,60 @@ def test_both_message_versions_have_same_content(other: str, usual: str) -> None
         == parse_single_message(sample_document(usual)).content
         is not None
     )
+
+
+def make_later_document(name: str) -> str:
+    return sample_document(BASE_VERSIONS[name]).replace(BASE_VERSIONS[name], name, 1)
+
+
+def test_later_versions_convert_to_base_version_without_loss() -> None:
+    for name, base in BASE_VERSIONS.items():
+        message = parse_single_message(make_later_document(name))
+        assert (message.name, message.faults) == (name, ())
+        assert convert_to_base_version(message) == parse_single_message(sample_document(base))
+
+
+@pytest.mark.parametrize(
+    ("name", "before", "element", "path"),
+    [
+        ("pacs.008.001.12", "<TwnNm>", "<CareOf>Ivan Petrov</CareOf>", "Dbtr/PstlAdr/CareOf"),
+        ("pacs.008.001.09", "<InstgAgt>", "<MndtRltdInf/>", "MndtRltdInf"),
+        ("pacs.008.001.13", "<NbOfTxs>", "<XpryDtTm>2026-12-24T10:00:00Z</XpryDtTm>", "XpryDtTm"),
+        ("pacs.009.001.12", "</CdtTrfTxInf>", "<UndrlygFICdtTrf/>", "UndrlygFICdtTrf"),
+        (
+            "pain.001.001.11",
+            "</CdtTrfTxInf>",
+            "<InstrForDbtrAgt><InstrInf>For Ivan Petrov</InstrInf></InstrForDbtrAgt>",
+            "InstrForDbtrAgt/InstrInf",
+        ),
+    ],
+)
+def test_element_of_later_version_is_refused_by_name(name, before, element, path) -> None:
+    error, *_ = validation_errors(make_later_document(name).replace(before, element + before, 1))
+    assert f"/{path} (line 1)" in error
+    assert f"only with the content that {BASE_VERSIONS[name]} allows" in error
+
+
+def test_advice_is_refused_in_later_version() -> None:
+    header = HEADER.replace("NAME", "pacs.009.001.12COV")
+    text = f"<E>{header}{make_later_document('pacs.009.001.12')}</E>"
+    assert validation_errors(text) == []
+    advice = text.replace("<CreDt>", "<BizSvc>swift.cbprplus.adv.03</BizSvc><CreDt>")
+    assert "indicates an advice" in validation_errors(advice)[0]
+
+
+@pytest.mark.parametrize(("version", "created"), [("01", "09:00:00Z"), ("04", "10:00:00+01:00")])
+def test_response_has_header_version_of_request(version: str, created: str) -> None:
+    header = HEADER.replace("NAME", "pacs.008.001.10").replace("001.02", f"001.{version}")
+    message = parse_single_message(f"<E>{header}{make_later_document('pacs.008.001.10')}</E>")
+    bank, now = RespondingBank("BANKFRPP", None, None, None), "2026-12-24T10:00:00+01:00"
+    file = build_payment_status_report(
+        bank, message, None, "ACSC", None, None, datetime.fromisoformat(now), "R-1"
+    )
+    response = parse_single_message(file)
+    assert (response.name, response.header.version[-2:]) == ("pacs.002.001.10", version)
+    assert response.content.payments[0].original.message_name == "pacs.008.001.10"
+    assert f"<CreDt>2026-12-24T{created}<".encode() in file
 
 
 def test_only_version_03_allows_unstructured_address() -> None:
