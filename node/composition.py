@@ -176,6 +176,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             clock,
             shared.telemetry.registry,
             config.screening_service,
+            config.assessment_outage_wait_s,
         )
         dependencies = ApiDependencies(
             network=shared.network,

@@ -221,6 +221,10 @@ class NodeConfig:
     """If True, callers without `read:all` get signed records instead of state proofs, which reveal
     other banks' activity. Set it on every validator, after upgrading all clients.
     """
+    assessment_outage_wait_s: int = 60
+    """How long a payment waits for a fraud service that is down, if `if_missing` would hold or
+    reject it. 0 applies `if_missing` at once.
+    """
 
     def validate(self, files: bool = True) -> list[str]:
         """Return a message for each configuration error, or an empty list if the node can start.
@@ -247,6 +251,7 @@ class NodeConfig:
             ("transactions_per_s", 1, 10_000_000),
             ("participant_transactions_per_s", 1, 10_000_000),
             ("bank_requests_per_s", 0, 1_000_000),
+            ("assessment_outage_wait_s", 0, 3_600),
             ("verifier_count", 1, 64),
             ("ready_lag_ms", 100, 3_600_000),
             ("observer_lag_alarm_ms", 100, 3_600_000),

@@ -50,6 +50,10 @@ class BatchReply(Struct, frozen=True):
     """The indexes of handled payments that the service can assess only later, for example once it
     has loaded a new list. The node offers them again after a pause.
     """
+    failed: tuple[int, ...] = ()
+    """The indexes of handled payments that lack a result because a dependency, such as the
+    database, is unavailable. The node treats the service as down for them.
+    """
 
 
 class Exchange(Struct, frozen=True):
@@ -66,3 +70,7 @@ class Exchange(Struct, frozen=True):
     reply: BatchReply | None = None
     poll_ms: Annotated[int, Meta(ge=0, le=POLL_MS_MAX)] = 0
     """How long the node may wait for a payment."""
+    term: Annotated[int, Meta(ge=0, lt=2**53)] = 0
+    """When this instance became the active one, in Unix ms. Earlier releases do not state it."""
+    is_standby: bool = False
+    """Whether the caller only tests its access, and must get no payments."""

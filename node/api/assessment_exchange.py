@@ -43,7 +43,8 @@ ROUTES: Final = RouteTable()
     served_by_observer=False,
     is_streaming=True,
     msgpack_request=(
-        "msgpack {key_proof, reply: {batch, attestations, processed, deferred}, poll_ms}"
+        "msgpack {key_proof, reply: {batch, attestations, processed, deferred, failed}, poll_ms, "
+        "term, is_standby}"
     ),
     msgpack_response=(
         "msgpack {batch, now_ms, payments, assess, required, wait_ms, payee_credentials}"
@@ -65,12 +66,18 @@ async def exchange_assessments(request: web.Request) -> web.Response:
         service = _authenticate_service(dependencies, principal, exchange.key_proof)
         assessor = require_present(dependencies.assessor, "the assessments route has no assessor")
         queue = assessor.get_queue(service)
+        if exchange.is_standby:
+            return web.Response(status=204)
+        queue.admit_instance(exchange.term)
         if (reply := exchange.reply) is not None:
-            queue.complete_batch(reply.batch, reply.attestations, reply.processed, reply.deferred)
+            queue.complete_batch(
+                reply.batch, reply.attestations, reply.processed, reply.deferred, reply.failed
+            )
         queue.renew_lease()
         await queue.wait_for_payments(exchange.poll_ms / 1_000)
     if request.transport is None or request.transport.is_closing():
         return web.Response(status=204)  # The service has gone, so its payments stay queued.
+    queue.admit_instance(exchange.term)
     queue.renew_lease()
     if (batch := assessor.take_batch(queue, BATCH_MAX)) is None:
         return web.Response(status=204)

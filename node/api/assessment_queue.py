@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from secrets import randbits
 from typing import Final, NamedTuple, TypeAlias
 
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import Question
 from tallystick.node.api.assessment_rules import AssessmentNeed
 from tallystick.node.core.effects import Answer
@@ -51,12 +53,14 @@ class AttestationResult(NamedTuple):
 
 
 class QueueResult(NamedTuple):
-    """What a service did about some payments. It has no result for those in neither field."""
+    """What a service did about some payments. It has no result for those in no field."""
 
     attested: dict[bytes, AttestationResult]
     """By encoded payment."""
     unanswered: list[bytes]
     """The encoded payments that a running service did not get to."""
+    unavailable: list[bytes]
+    """Those that lack a result because the service or one of its dependencies is down."""
 
 
 Ordering: TypeAlias = Callable[
@@ -72,6 +76,7 @@ class _Submission:
     unanswered: dict[bytes, QueuedPayment]
     taken_s: float = -math.inf
     is_waiting: bool = True
+    failed: list[bytes] = field(default_factory=list)
     answered: asyncio.Event = field(default_factory=asyncio.Event)
     orderings: list[asyncio.Future[Mapping[bytes, AttestationResult]]] = field(default_factory=list)
 
@@ -95,6 +100,8 @@ class AssessmentQueue:
         self._orderings: set[asyncio.Future[Mapping[bytes, AttestationResult]]] = set()
         self._running_until_s = clock_s() + CONNECT_GRACE_S
         self._has_connected = False
+        self._contact = asyncio.Event()
+        self._term = 0
 
     def __len__(self) -> int:
         return len(self._entries)
@@ -108,6 +115,29 @@ class AssessmentQueue:
         """Record that the service is running, and presume so for at least this long."""
         self._running_until_s = max(self._running_until_s, self._clock_s() + seconds)
         self._has_connected = True
+        self._contact.set()
+
+    def admit_instance(self, term: int) -> None:
+        """Follow the service's active instance, and offer a new one its predecessor's batches.
+
+        Raises:
+            Refused: The instance has been superseded by one that is still running.
+        """
+        if term in (0, self._term):
+            return
+        if term < self._term and self.is_connected:
+            raise Refused(RejectReason.NOT_READY, "Another instance of the service has taken over.")
+        self._term = term
+        while self._batches:
+            _, (_, entries) = self._batches.popitem()
+            self._requeue(entries)
+
+    async def wait_for_contact(self, timeout_s: float) -> None:
+        """Return at the service's next poll, or after `timeout_s`."""
+        self._contact.clear()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._contact.wait()
 
     async def assess(self, payments: Sequence[QueuedPayment], queue_s: float) -> QueueResult:
         """Wait until the service has assessed the payments and their attestations are ordered.
@@ -116,7 +146,7 @@ class AssessmentQueue:
         call returns early if the service stops running.
         """
         if self._clock_s() >= self._running_until_s:
-            return QueueResult(attested={}, unanswered=[])
+            return QueueResult({}, [], unavailable=[payment.raw for payment in payments])
         submission = _Submission({payment.raw: payment for payment in payments})
         if len(self._entries) + len(payments) <= QUEUED_PAYMENTS_MAX:
             self._entries.extend((payment, submission) for payment in payments)
@@ -130,9 +160,9 @@ class AssessmentQueue:
                     self._entries = deque(
                         (payment, owner) for payment, owner in self._entries if owner.is_waiting
                     )
+        result = QueueResult(attested={}, unanswered=[], unavailable=submission.failed)
         is_running = self._clock_s() < self._running_until_s
-        unanswered = list(submission.unanswered) if is_running else []
-        result = QueueResult(attested={}, unanswered=unanswered)
+        (result.unanswered if is_running else result.unavailable).extend(submission.unanswered)
         attested_by_digest: dict[bytes, AttestationResult] = {}
         for ordering in list(submission.orderings):
             attested_by_digest.update(await asyncio.shield(ordering))
@@ -194,11 +224,12 @@ class AssessmentQueue:
         attestations: Sequence[bytes],
         processed: int,
         deferred: Collection[int] = (),
+        failed: Collection[int] = (),
     ) -> None:
         """Order the attestations of a batch's first `processed` payments, and requeue the others.
 
-        The payments with the indexes in `deferred` are requeued after `DEFERRAL_S`. A late
-        attestation is still ordered if its payment was refused, so that the retry finds it.
+        `deferred` and `failed` are as in `BatchReply`. A late attestation is still ordered if its
+        payment was refused, so that the retry finds it.
         """
         if batch not in self._batches:
             return
@@ -208,6 +239,9 @@ class AssessmentQueue:
             self._running_until_s = self._clock_s() + IDLE_LEASE_S
         self._requeue(entries[processed:])
         answered_entries = entries[:processed]
+        for index in set(failed).intersection(range(len(answered_entries))):
+            payment, submission = entries[index]
+            submission.failed.append(payment.raw)
         if deferred_indexes := set(deferred):
             deferred_entries = [
                 entry for index, entry in enumerate(answered_entries) if index in deferred_indexes

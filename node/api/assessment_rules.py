@@ -77,6 +77,8 @@ class AssessmentNeed(NamedTuple):
     """The accounts whose screening result counts."""
     network_screener: bytes | None = None
     """The network's screening service, if a bank's result cannot replace its own."""
+    awaited: frozenset[bytes] = frozenset()
+    """The services without whose result a limit row holds or rejects the payment."""
 
     @property
     def is_strict(self) -> bool:
@@ -183,12 +185,18 @@ class LedgerAssessmentRules:
         if not wait_ms:
             return AssessmentNeed(digest=b"", wait_ms=0)
         holds_unscored = score_rule is not None and score_rule.none_waits
-        is_required = holds_unscored or any(rule.row.if_missing >= HOLD for rule in rules)
+        stopping_rules = [rule for rule in rules if rule.row.if_missing >= HOLD]
+        is_required = holds_unscored or bool(stopping_rules)
         is_binding = decode_level(reader.record(LEVEL_KEY)).binding_orders
         services, screeners, network_screener = _select_services(
             rules, score_rule is not None, key.bank, self._get_role_holder, is_binding
         )
-        return AssessmentNeed(b"", wait_ms, is_required, services, screeners, network_screener)
+        awaited, _, _ = _select_services(
+            stopping_rules, False, key.bank, self._get_role_holder, is_binding
+        )
+        return AssessmentNeed(
+            b"", wait_ms, is_required, services, screeners, network_screener, awaited
+        )
 
     def _get_role_holder(self, key: bytes) -> bytes | None:
         value = self._reader().record(key)

@@ -1,15 +1,18 @@
 """Has payments scored, screened and monitored before the node submits them to consensus.
 
 Each payment goes to the services that `assessment_rules` selects. Their signed attestations are
-ordered first. If a service is down, the payment proceeds without one, and rule R28 or its limit
-rows decide the outcome. If a running service is only too busy, a payment that is screened or that
-requires its assessment is refused with OVERLOADED instead, and the client sends it again.
+ordered first. If a running service is too busy, a payment that is screened or that requires its
+assessment is refused with OVERLOADED, and the client sends it again.
+
+If a service is down, a payment that a limit row would stop for the missing result waits at this
+node for a limited time. Any other proceeds without the result, and its rules decide the outcome.
 """
 
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
 from typing import Final, TypeAlias
@@ -18,13 +21,19 @@ import structlog
 from msgspec.structs import replace
 from prometheus_client import CollectorRegistry, Counter, Histogram
 
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import Question
 from tallystick.network.wire.transactions import Attest
-from tallystick.network.wire.transactions.codec import TRANSACTION, body_id, body_ids
-from tallystick.node.api.assessment_queue import AssessmentQueue, AttestationResult, QueuedPayment
+from tallystick.network.wire.transactions.codec import TRANSACTION, body_id
+from tallystick.node.api.assessment_queue import (
+    QUEUED_PAYMENTS_MAX,
+    AssessmentQueue,
+    AttestationResult,
+    QueuedPayment,
+)
 from tallystick.node.api.assessment_rules import AssessmentNeed, LedgerAssessmentRules
 from tallystick.node.api.fraud_client import FraudServiceClient
 from tallystick.node.api.ports import Submitter
@@ -37,6 +46,8 @@ QUEUE_S_MAX: Final = 10.0
 """Maximum time that a payment waits for a busy service, if its client's timeout is longer."""
 REMAINING_TIMEOUT_MIN_S: Final = 0.5
 """Minimum part of the client's timeout that is left for the payment after its assessment."""
+OUTAGE_RETRY_S: Final = 0.25
+"""Minimum pause before a payment that waits during an outage is offered to its service again."""
 NO_CREDENTIALS: Final[Mapping[bytes, str]] = MappingProxyType({})
 _WAIT_BUCKETS_S: Final = (
     *(0.001, 0.002, 0.003, 0.005, 0.0075, 0.01, 0.015, 0.02, 0.03, 0.04, 0.05),
@@ -63,6 +74,8 @@ class _Progress:
         self.attesters: defaultdict[bytes, set[bytes]] = defaultdict(set)
         """The services whose attestations became final."""
         self.refusals: dict[bytes, Answer] = {}
+        self.outages: defaultdict[bytes, set[AssessmentQueue]] = defaultdict(set)
+        """The queues of the services that were down."""
 
     async def collect_attestations(self, assignments: _Assignments) -> None:
         """Wait for all of these queues at the same time."""
@@ -77,7 +90,9 @@ class _Progress:
         ]
         # A single wait, the usual case, needs no task.
         results = [await waits[0]] if len(waits) == 1 else await asyncio.gather(*waits)
-        for attested, unanswered in results:
+        for (queue, _), (attested, unanswered, unavailable) in zip(groups, results, strict=True):
+            for raw in unavailable:
+                self.outages[raw].add(queue)
             for raw, (service, answer) in attested.items():
                 if answer.state == "final":
                     self.attesters[raw].add(service)
@@ -87,9 +102,9 @@ class _Progress:
                     self.refusals[raw] = replace(answer, body_id=body_id(raw))
                 elif answer.reason in _BUSY_REASONS:
                     unanswered.append(raw)
-            for raw in unanswered:
-                if self.needs[raw].is_strict:
-                    self.refusals[raw] = Answer("refused", body_id(raw), RejectReason.OVERLOADED)
+            self.refusals |= _refuse_as_overloaded(
+                raw for raw in unanswered if self.needs[raw].is_strict
+            )
 
 
 class ScoredSubmitter:
@@ -103,9 +118,11 @@ class ScoredSubmitter:
         now_ms: Callable[[], int],
         registry: CollectorRegistry,
         screening_service: str = "",
+        outage_wait_s: float = 0,
     ) -> None:
         """Create the submitter. `service_url` and `screening_service` are the URLs of services that
         do not connect by themselves, such as http://127.0.0.1:7692. Either can be empty.
+        `outage_wait_s` is the node's `assessment_outage_wait_s`.
         """
         self.rules = rules
         self._node = node
@@ -124,6 +141,10 @@ class ScoredSubmitter:
             buckets=_WAIT_BUCKETS_S,
             registry=registry,
         )
+        self._outage_wait_s = outage_wait_s
+        self._delayed: dict[bytes, asyncio.Future[Answer]] = {}
+        """The results of the payments that wait for a service that is down."""
+        self._retries: set[asyncio.Task[None]] = set()
         self._failures: dict[str, str] = {}
         self._queues: dict[bytes, AssessmentQueue] = {}
         self._score_client = self._create_client(service_url) if service_url else None
@@ -147,27 +168,34 @@ class ScoredSubmitter:
         """Have the payments assessed, then submit all transactions like `ports.Submitter`.
 
         `payee_credentials` are by encoded payment. Only a service that screens the payment gets
-        them.
+        them. A payment that still waits for a service at the timeout is "pending".
         """
         needs = self.rules.find_needs(bodies, participant)
         if not needs:
             return await self._node.submit(bodies, wait, participant, timeout_s)
         started_s = time.monotonic()
-        progress = _Progress(needs, min(timeout_s, QUEUE_S_MAX))
-        if self._score_client or self._screening_client:
-            await progress.collect_attestations(self._assign_to_urls(needs, payee_credentials))
-        await progress.collect_attestations(self._assign_to_services(progress, payee_credentials))
-        self._count_results(progress)
-        elapsed_s = time.monotonic() - started_s
-        timeout_s = max(timeout_s - elapsed_s, min(timeout_s, REMAINING_TIMEOUT_MIN_S))
-        refusals = progress.refusals
-        if not refusals:
-            return await self._node.submit(bodies, wait, participant, timeout_s)
-        accepted_bodies = [raw for raw in bodies if raw not in refusals]
-        if not accepted_bodies:
-            return tuple(refusals[raw] for raw in bodies)
-        answers = iter(await self._node.submit(accepted_bodies, wait, participant, timeout_s))
-        return tuple(refusals[raw] if raw in refusals else next(answers) for raw in bodies)
+        delayed = {raw: self._delayed[raw] for raw in needs if raw in self._delayed}
+        needs = {raw: need for raw, need in needs.items() if raw not in delayed}
+        answers, outages = await self._assess(
+            needs, min(timeout_s, QUEUE_S_MAX), payee_credentials, self._outage_wait_s > 0
+        )
+        if len(self._delayed) + len(outages) > QUEUED_PAYMENTS_MAX:
+            answers |= _refuse_as_overloaded(outages)
+        elif outages:
+            delayed |= self._delay_payments(outages, payee_credentials, started_s)
+        remaining_s = started_s + timeout_s - time.monotonic()
+        remaining_s = max(remaining_s, min(timeout_s, REMAINING_TIMEOUT_MIN_S))
+        if not (answers or delayed):
+            return await self._node.submit(bodies, wait, participant, remaining_s)
+        if others := [raw for raw in bodies if raw not in answers and raw not in delayed]:
+            results = await self._node.submit(others, wait, participant, remaining_s)
+            answers.update(zip(others, results, strict=True))
+        if delayed:
+            remaining_s = started_s + min(timeout_s, QUEUE_S_MAX) - time.monotonic()
+            await asyncio.wait(delayed.values(), timeout=max(0, remaining_s))
+        for raw, result in delayed.items():
+            answers[raw] = result.result() if result.done() else Answer("pending", body_id(raw))
+        return tuple(answers[raw] for raw in bodies)
 
     def get_queue(self, service: bytes) -> AssessmentQueue:
         """Return the queue of the service with this account, which must have a role."""
@@ -181,10 +209,76 @@ class ScoredSubmitter:
 
     async def close(self) -> None:
         """Stop calling services, and wait for the attestations that are being ordered."""
+        for task in list(self._retries):
+            await cancel_and_wait(task)
         for client in filter(None, (self._score_client, self._screening_client)):
             await client.close()
         for queue in list(self._queues.values()):
             await queue.close()
+
+    async def _assess(
+        self,
+        needs: Mapping[bytes, AssessmentNeed],
+        queue_s: float,
+        credentials: Mapping[bytes, str],
+        may_wait: bool,
+    ) -> tuple[dict[bytes, Answer], dict[bytes, AssessmentQueue]]:
+        """Have payments assessed, and return those that cannot be ordered now: the refused ones,
+        and with `may_wait` those that must wait for a service that is down, with its queue.
+        """
+        progress = _Progress(needs, queue_s)
+        if self._score_client or self._screening_client:
+            await progress.collect_attestations(self._assign_to_urls(needs, credentials))
+        await progress.collect_attestations(self._assign_to_services(progress, credentials))
+        outages = {
+            raw: queue
+            for raw, queues in progress.outages.items()
+            for queue in queues.intersection(map(self.get_queue, needs[raw].awaited))
+            if may_wait and raw not in progress.refusals
+        }
+        self._count_results(progress, outages)
+        return progress.refusals, outages
+
+    def _delay_payments(
+        self,
+        outages: Mapping[bytes, AssessmentQueue],
+        credentials: Mapping[bytes, str],
+        arrived_s: float,
+    ) -> dict[bytes, asyncio.Future[Answer]]:
+        """Keep payments until their service is back, even if their clients stop waiting."""
+        if new := {raw: queue for raw, queue in outages.items() if raw not in self._delayed}:
+            self._delayed.update((raw, asyncio.Future()) for raw in new)
+            retry = self._retry_payments(new, credentials, arrived_s + self._outage_wait_s)
+            task = start_background_task(retry, "payments that wait for a fraud service")
+            self._retries.add(task)
+            task.add_done_callback(self._retries.discard)
+        return {raw: self._delayed[raw] for raw in outages}
+
+    async def _retry_payments(
+        self,
+        outages: dict[bytes, AssessmentQueue],
+        credentials: Mapping[bytes, str],
+        until_s: float,
+    ) -> None:
+        """Submit each payment once it is assessed, or at `until_s` without the missing result."""
+        while outages:
+            await asyncio.sleep(OUTAGE_RETRY_S)
+            queue = next(iter(outages.values()))
+            if not (self._score_client or self._screening_client):  # which never poll
+                await queue.wait_for_contact(until_s - time.monotonic())
+            raws, may_wait = list(outages), time.monotonic() < until_s
+            needs = self.rules.find_needs(raws, None)
+            answers, outages = await self._assess(needs, QUEUE_S_MAX, credentials, may_wait)
+            for raw, refusal in answers.items():
+                if may_wait and refusal.reason is RejectReason.OVERLOADED:
+                    outages[raw] = queue
+            if ready := [raw for raw in raws if raw not in answers and raw not in outages]:
+                with suppress(Refused, OperationalError):
+                    results = await self._node.submit(ready, Wait.FINAL, None, ORDERING_TIMEOUT_S)
+                    answers.update(zip(ready, results, strict=True))
+            for raw in set(raws).difference(outages):
+                answer = answers.get(raw) or Answer("pending", body_id(raw))
+                self._delayed.pop(raw).set_result(answer)
 
     def _assign_to_urls(
         self, needs: Mapping[bytes, AssessmentNeed], credentials: Mapping[bytes, str]
@@ -223,7 +317,7 @@ class ScoredSubmitter:
                     assignments[queue].append(QueuedPayment(raw, need, credential))
         return assignments
 
-    def _count_results(self, progress: _Progress) -> None:
+    def _count_results(self, progress: _Progress, waiting: Container[bytes]) -> None:
         """Count the payments that proceed, and log each service that is absent."""
         scored_count = missing_count = 0
         absent_services: set[bytes] = set()
@@ -234,7 +328,7 @@ class ScoredSubmitter:
             if attesters and attesters >= need.services:
                 scored_count += 1
             else:
-                missing_count += 1
+                missing_count += raw not in waiting
                 absent_services |= need.services - attesters
         self._scored_counter.inc(scored_count)
         if missing_count:
@@ -276,9 +370,7 @@ class ScoredSubmitter:
         try:
             answers = await self._node.submit(raws, Wait.FINAL, None, ORDERING_TIMEOUT_S)
         except (Refused, OperationalError):
-            answers = tuple(
-                Answer("refused", id_, RejectReason.OVERLOADED) for id_ in body_ids(raws)
-            )
+            answers = tuple(_refuse_as_overloaded(raws).values())
         self._report_failure(service_name, _describe_ordering_failure(answers))
         return {
             transactions[raw].id: AttestationResult(transactions[raw].account, answer)
@@ -290,6 +382,10 @@ class ScoredSubmitter:
         if failure and failure != self._failures.get(service_name):
             log.warning("no scores", service=service_name, why=failure)
         self._failures[service_name] = failure
+
+
+def _refuse_as_overloaded(raws: Iterable[bytes]) -> dict[bytes, Answer]:
+    return {raw: Answer("refused", body_id(raw), RejectReason.OVERLOADED) for raw in raws}
 
 
 def _describe_ordering_failure(answers: Sequence[Answer]) -> str:

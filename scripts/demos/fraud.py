@@ -261,7 +261,8 @@ class FraudDemo(Demo):
     def simulate_outage(self) -> None:
         self.console.begin_chapter(
             "Stop the fraud service",
-            "The screening rule holds payments that have no result. Other tiers and banks continue.",
+            "A screened payment waits for the service, here for 2 seconds instead of 60, and is then "
+            "held. Other tiers and banks continue.",
         )
         self.network.kill(FRAUD)
         shop = self.month.town.shops[0]

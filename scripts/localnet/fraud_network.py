@@ -27,13 +27,14 @@ class ScoredNetwork(LocalNetwork):
     port: int = 0
 
     def ask_for_scores(self) -> None:
-        """Configure every validator to request scores from the fraud service. Call this before the
-        first start.
+        """Configure every validator to request scores from the fraud service, and to wait only
+        briefly if it is down. Call this before the first start.
         """
         self.port = find_free_ports(1, int(self.entry(BOOKS)["url"].rpartition(":")[2]) + 1)
+        settings = f'score_service = "{self.entry(FRAUD)["url"]}"\nassessment_outage_wait_s = 2\n'
         for name in self.members:
             config = self.node_folder(name) / "node.toml"
-            config.write_text(f'score_service = "{self.entry(FRAUD)["url"]}"\n{config.read_text()}')
+            config.write_text(settings + config.read_text())
 
     def wait_until_scored(self, timeout_s: float = 180.0) -> None:
         """Wait until the fraud service has scored every payment ordered so far."""

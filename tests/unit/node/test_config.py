@@ -170,6 +170,7 @@ def test_peer_error_includes_peer_index(folder: Path) -> None:
         ("participant_transactions_per_s", 1, 10_000_000),
         ("verifier_count", 1, 64),
         ("ready_lag_ms", 100, 3_600_000),
+        ("assessment_outage_wait_s", 0, 3_600),
         ("observer_lag_alarm_ms", 100, 3_600_000),
     ],
 )

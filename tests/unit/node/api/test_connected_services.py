@@ -42,12 +42,17 @@ def harness() -> ControlsNetwork:
     return network
 
 
+def make_submitter(harness, ordering: FakeNode, outage_wait_s: float = 3_600) -> ScoredSubmitter:
+    rules = make_rules(harness)
+    return ScoredSubmitter(ordering, "", rules, lambda: 0, ordering.registry, "", outage_wait_s)
+
+
 @pytest.fixture
 def node(harness):
     """A node to which the attester of BANK is connected."""
     harness.set_rows(SCREENING)
     ordering = FakeNode()
-    submitter = ScoredSubmitter(ordering, "", make_rules(harness), lambda: 0, ordering.registry)
+    submitter = make_submitter(harness, ordering)
     queue = submitter.get_queue(harness.root(BANK))
     queue.renew_lease(3_600)
 
@@ -160,13 +165,62 @@ async def test_optional_score_never_causes_overload_error(harness, node):
     assert (await node.start([make_transfer(harness)]))[0].state == "final"
 
 
-async def test_payment_proceeds_without_result_if_service_is_down(harness, monkeypatch):
+@pytest.mark.parametrize(("if_missing", "outage_wait_s"), [(1, 3_600), (2, 0), (3, 0.01)])
+async def test_payment_proceeds_without_result_if_service_stays_down(
+    harness, monkeypatch, if_missing, outage_wait_s
+):
     monkeypatch.setattr(assessment_queue, "CONNECT_GRACE_S", 0.001)
-    harness.set_rows(SCREENING)
+    harness.set_rows(replace(SCREENING, if_missing=if_missing))
     ordering, payment = FakeNode(), make_transfer(harness)
-    submitter = ScoredSubmitter(ordering, "", make_rules(harness), lambda: 0, ordering.registry)
-    await submitter.submit([payment], Wait.FINAL, BANK, 60)
-    assert (ordering.submissions, ordering.score_count("missing")) == ([([payment], BANK)], 1)
+    submitter = make_submitter(harness, ordering, outage_wait_s)
+    assert (await submitter.submit([payment], Wait.FINAL, BANK, 60))[0].state == "final"
+    assert [list(raws) for raws, _ in ordering.submissions] == [[payment]]
+    assert ordering.score_count("missing") == 1
+
+
+async def test_payment_waits_for_absent_service_and_database_without_its_client(
+    harness, monkeypatch
+):
+    monkeypatch.setattr(assessment_queue, "CONNECT_GRACE_S", 0)
+    harness.set_rows(SCREENING)
+    ordering, payment, unscreened = (
+        FakeNode(),
+        make_transfer(harness),
+        make_transfer(harness, "EUR"),
+    )
+    submitter = make_submitter(harness, ordering)
+    queue = submitter.get_queue(harness.root(BANK))
+    answers = await submitter.submit([payment, unscreened], Wait.FINAL, BANK, 0)
+    assert [answer.state for answer in answers] == ["pending", "final"]
+    assert (await submitter.submit([payment], Wait.RECEIVED, BANK, 0))[0].state == "pending"
+    attestation = make_assessment(harness, payment)
+    for attestations, failed in (([], [0]), ([attestation], [])):
+        while not len(queue):
+            queue.renew_lease(3_600)
+            await queue.wait_for_payments(0.05)
+        question = submitter.take_batch(queue, 100)
+        assert (question.payments, len(ordering.submissions)) == ([payment], 1)
+        queue.complete_batch(question.batch, attestations, 1, (), failed)
+    while len(ordering.submissions) < 3:
+        await asyncio.sleep(0.01)
+    assert [raws for raws, _ in ordering.submissions] == [[unscreened], [attestation], [payment]]
+    assert (ordering.score_count("scored"), ordering.score_count("missing")) == (1, 0)
+
+
+async def test_new_instance_gets_batch_of_predecessor_which_is_then_refused(harness, node):
+    payment = make_transfer(harness)
+    task = node.start([payment])
+    node.queue.admit_instance(5)
+    lost = await node.take_batch()
+    node.queue.admit_instance(6)
+    with pytest.raises(Refused, match="has taken over"):
+        node.queue.admit_instance(5)
+    node.queue.complete_batch(lost.batch, [], 1)
+    question = await node.take_batch()
+    assert (question.payments, task.done()) == ([payment], False)
+    node.queue.complete_batch(question.batch, [make_assessment(harness, payment)], 1)
+    await task
+    assert node.ordering.score_count("scored") == 1
 
 
 async def test_attestation_of_payment_outside_batch_is_dropped(harness, node):
