@@ -7,6 +7,8 @@ from typing import Final, Self
 
 _HOST_PORT: Final = re.compile(r"([^\s/]+):(\d{1,5})")
 PORT_MAX: Final = 65_535
+HOST_PATTERN: Final = r"\A[A-Za-z0-9.:-]{1,254}\Z"
+"""The characters of a DNS name, or of an IP address without brackets."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,8 +11,10 @@ from typing import Any
 from tallystick.common.background_tasks import start_background_task
 from tallystick.network.transport.peer_connections import PeerConnections
 from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import Genesis
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.online_pruner import (
@@ -26,6 +28,14 @@ from tallystick.node.preflight import (
     removal_message,
 )
 from tallystick.node.runtime.event_loop import Driver
+from tallystick.node.runtime.signature_workers import (
+    InlineVerifiers,
+    OffloadingVerifiers,
+    Verifiers,
+    create_process_verifiers,
+    create_thread_verifiers,
+    report_no_workers,
+)
 from tallystick.node.storage.control_requests import ControlListener
 from tallystick.node.storage.encrypted_store import EncryptedStore
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
@@ -147,3 +157,21 @@ def build_snapshot_components(
 
 def _current_storage_keys(store: NodeStore) -> tuple[KeyEncryptionKey, ...]:
     return (store.keyring.key_encryption,) if isinstance(store, EncryptedStore) else ()
+
+
+def build_verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
+    """Return the pool in which the node verifies signatures."""
+    match config.verifiers:
+        case "inline":
+            return InlineVerifiers(BodyChecker(genesis))
+        case "threads":
+            return create_thread_verifiers(BodyChecker(genesis), config.verifier_count)
+        case "processes":
+            try:
+                workers = create_process_verifiers(
+                    partial(BodyChecker, genesis), config.verifier_count
+                )
+            except (OSError, NotImplementedError) as error:  # a sandbox without shared memory
+                report_no_workers(error)
+                return InlineVerifiers(BodyChecker(genesis))
+            return OffloadingVerifiers(BodyChecker(genesis), workers)

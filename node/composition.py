@@ -37,12 +37,12 @@ from tallystick.node.components import (
     build_rekeying_components,
     build_removal_watcher,
     build_snapshot_components,
+    build_verifiers,
     open_node_store,
 )
-from tallystick.node.config import NodeConfig, diff_configs, load_config
+from tallystick.node.config import RELOADABLE_SETTINGS, NodeConfig, diff_configs, load_config
 from tallystick.node.core.allowed_peers import may_connect
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.core.observer_replica import ObserverReplica
 from tallystick.node.core.replica import Replica
 from tallystick.node.core.sync.recent_writes import RecentWrites
@@ -50,11 +50,13 @@ from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BY
 from tallystick.node.node_keys import KeyFiles, ValidatorKeys, adopt_storage_key
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
+from tallystick.node.peer_directory import PeerDirectory, build_introduction
 from tallystick.node.preflight import (
     check_members,
     check_node_id,
     check_not_removed,
     load_checkpoint_signer,
+    load_configured_peers,
     load_genesis,
     load_peers,
     read_certificate_key_hash,
@@ -66,14 +68,6 @@ from tallystick.node.runtime.disk_health import DiskHealth
 from tallystick.node.runtime.disk_writer import DiskWriter
 from tallystick.node.runtime.event_loop import Driver
 from tallystick.node.runtime.read_signer import ReadSigner
-from tallystick.node.runtime.signature_workers import (
-    InlineVerifiers,
-    OffloadingVerifiers,
-    Verifiers,
-    create_process_verifiers,
-    create_thread_verifiers,
-    report_no_workers,
-)
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
 from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
@@ -275,10 +269,11 @@ class _SharedComponents:
         self.network = Network(genesis)
         self.clock = clock
         self.telemetry = Telemetry()
-        self.verifiers = _build_verifiers(config, genesis)
+        self.verifiers = build_verifiers(config, genesis)
         self.telemetry.register_signature_metrics(self.verifiers.counters)
         self.connections = _build_peer_connections(config, identity, self.network, clock)
         self._tls_key_hash = read_certificate_key_hash(config.tls_certificate)
+        self._certificate = config.tls_certificate.read_bytes()
         register_peer_metrics(self.telemetry.watch, self.connections)
         self.health = DiskHealth(config.data)
         register_disk_metrics(self.telemetry.watch, self.health)
@@ -294,7 +289,7 @@ class _SharedComponents:
         )
         self.common_dependencies = self._build_common_dependencies()
         self._tls_context = self.credentials.create_tls_context(
-            identity.certificate, identity.key, identity.password
+            config.tls_certificate, identity.key, identity.password
         )
         self._reloader = ConfigReloader(self._prepare_reload)
         self._rebind_logger: Callable[[], None] = lambda: None
@@ -314,6 +309,9 @@ class _SharedComponents:
         """Make peer admission and API responses use the ledger's current validator set."""
         self.connections.set_admission_rule(partial(may_connect, ledger))
         self.network.set_validator_provider(lambda: (ledger.members, ledger.voters))
+        peers = load_configured_peers(self.config)
+        self._directory = PeerDirectory(self.config, peers, self.connections, ledger, self.clock)
+        self.common_dependencies["encode_descriptors"] = self._directory.encode_descriptors
 
     def build_driver(
         self, replica: Any, writer: DiskWriter, signer: ValidatorKeys | None
@@ -377,29 +375,32 @@ class _SharedComponents:
         """
         new_config = load_config(self.config.source)
         identity = KeyFiles.from_config(new_config).open_tls_identity(new_config)
-        peers = load_peers(new_config)
+        peers = load_configured_peers(new_config)
         if read_certificate_key_hash(new_config.tls_certificate) != self._tls_key_hash:
             raise OperationalError(
                 f"{new_config.tls_certificate} is for a different key than this node is running "
                 "with, so other nodes would reject it"
             )
+        # Settings that need a restart keep their old values, so every reload reports them again.
+        changes = {name: getattr(new_config, name) for name in (*RELOADABLE_SETTINGS, "peers")}
+        config = replace(self.config, **changes)
+        introduction = build_introduction(config, identity, self.network.hash, self.clock())
+        certificate = config.tls_certificate.read_bytes()
 
         def apply_reload() -> dict[str, object]:
             applied, needs_restart = diff_configs(self.config, new_config)
-            self.connections.reconfigure(peers, identity)
-            self._tls_context.load_cert_chain(identity.certificate, identity.key, identity.password)
+            if certificate != self._certificate and "tls_certificate" not in applied:
+                applied.append("tls_certificate")
+            self.connections.reload_identity(identity)
+            self._tls_context.load_cert_chain(
+                config.tls_certificate, identity.key, identity.password
+            )
+            self.connections.introduction, self._certificate = introduction, certificate
+            self._directory.set_configured_peers(peers)
             if new_config.log_level != self.config.log_level:
                 configure_logging(new_config.name, new_config.log_level)
                 self._rebind_logger()
-            # Settings that need a restart keep their old values, so every reload reports them
-            # again.
-            self.config = replace(
-                self.config,
-                peers=new_config.peers,
-                tls_key=new_config.tls_key,
-                tls_certificate=new_config.tls_certificate,
-                log_level=new_config.log_level,
-            )
+            self.config = config
             return {
                 "taken_over": applied,
                 "needs_a_restart": needs_restart,
@@ -443,6 +444,7 @@ class _SharedComponents:
             *self._vote_key_components,
             Component("driver", driver.start, driver.stop),
             Component("peers", self.connections.start, self.connections.stop),
+            Component("peer directory", self._directory.start, self._directory.stop),
             *extra_components,
             Component("configuration", self._reloader.start, self._reloader.stop),
             Component("reload requests", reloads.start, reloads.stop),
@@ -480,7 +482,7 @@ def _build_peer_connections(
     node_id = NodeId(config.id)
     hello = Hello(PROTOCOL_VERSION, network.chain, network.hash, node_id, get_role(node_id).value)
     listen = ListenAddress(config.peer_host, config.peer_port) if config.role == "member" else None
-    return PeerConnections(
+    connections = PeerConnections(
         hello,
         identity,
         load_peers(config),
@@ -488,23 +490,8 @@ def _build_peer_connections(
         clock=clock.monotonic_ms,
         jitter=Random(),
     )
-
-
-def _build_verifiers(config: NodeConfig, genesis: Genesis) -> Verifiers:
-    match config.verifiers:
-        case "inline":
-            return InlineVerifiers(BodyChecker(genesis))
-        case "threads":
-            return create_thread_verifiers(BodyChecker(genesis), config.verifier_count)
-        case "processes":
-            try:
-                workers = create_process_verifiers(
-                    partial(BodyChecker, genesis), config.verifier_count
-                )
-            except (OSError, NotImplementedError) as error:  # a sandbox without shared memory
-                report_no_workers(error)
-                return InlineVerifiers(BodyChecker(genesis))
-            return OffloadingVerifiers(BodyChecker(genesis), workers)
+    connections.introduction = build_introduction(config, identity, network.hash, clock())
+    return connections
 
 
 def _load_replica(factory: Callable[[], CoreT]) -> CoreT:

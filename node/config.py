@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Final, Literal
 
-from tallystick.common.address import is_ip_address
+from tallystick.common.address import HOST_PATTERN, is_ip_address
 from tallystick.common.key_source import ExternalKey, KeySource
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.node.verifier_defaults import apply_verifier_defaults
@@ -225,6 +225,18 @@ class NodeConfig:
     """How long a payment waits for a fraud service that is down, if `if_missing` would hold or
     reject it. 0 applies `if_missing` at once.
     """
+    advertised_host: str = ""
+    """The address at which others reach this validator, which it sends them in a signed descriptor.
+    Behind NAT, it differs from `peer_host`. Empty sends no descriptor.
+    """
+    advertised_peer_port: int = 0
+    """The port at which others reach `peer_port`, if it is translated."""
+    advertised_api_port: int = 0
+    """The port at which others reach `api_port`, if it is translated."""
+    peer_certificate: Path | None = None
+    """The certificate that this node presents to its peers, if `tls_certificate` has been renewed.
+    Peers trust exactly this one, and ignore its dates.
+    """
 
     def validate(self, files: bool = True) -> list[str]:
         """Return a message for each configuration error, or an empty list if the node can start.
@@ -247,6 +259,8 @@ class NodeConfig:
             ("id", 0, 2**16 - 1),
             ("peer_port", 0, 65_535),
             ("api_port", 0, 65_535),
+            ("advertised_peer_port", 0, 65_535),
+            ("advertised_api_port", 0, 65_535),
             ("requests_per_s", 1, 1_000_000),
             ("transactions_per_s", 1, 10_000_000),
             ("participant_transactions_per_s", 1, 10_000_000),
@@ -266,7 +280,10 @@ class NodeConfig:
                     f"{name} is {getattr(self, name)!r}; expected an IP address to listen on, or "
                     "localhost"
                 )
-
+        if self.advertised_host and not re.match(HOST_PATTERN, self.advertised_host):
+            yield f"advertised_host is {self.advertised_host!r}; expected a name or an IP address"
+        elif self.advertised_host and not (self.peer_port and self.api_port):
+            yield "advertised_host requires a validator with a peer_port and an api_port"
         for name, url in (("score", self.score_service), ("screening", self.screening_service)):
             if url and not _SERVICE_URL.fullmatch(url):
                 yield f"{name}_service is {url!r}; expected http://HOST:PORT"
@@ -325,6 +342,7 @@ class NodeConfig:
             ("genesis", self.genesis),
             ("tls_key", self.tls_key),
             ("tls_certificate", self.tls_certificate),
+            ("peer_certificate", self.peer_certificate),
             ("vote_key", self.vote_key),
             ("checkpoint_key", self.checkpoint_key),
             ("jwks", self.jwks),
@@ -364,9 +382,9 @@ def diff_configs(old_config: NodeConfig, new_config: NodeConfig) -> tuple[list[s
         if setting.compare
         and getattr(old_config, setting.name) != getattr(new_config, setting.name)
     ]
-    applied_changes += [name for name in changed_settings if name in _RELOADABLE_SETTINGS]
+    applied_changes += [name for name in changed_settings if name in RELOADABLE_SETTINGS]
     needs_restart = [
-        name for name in changed_settings if name not in (*_RELOADABLE_SETTINGS, "peers", "storage")
+        name for name in changed_settings if name not in (*RELOADABLE_SETTINGS, "peers", "storage")
     ]
     needs_restart += [
         f"storage.{setting.name}"
@@ -399,7 +417,10 @@ def _describe_peer_changes(old_config: NodeConfig, new_config: NodeConfig) -> li
     return changes
 
 
-_RELOADABLE_SETTINGS: Final = ("tls_key", "tls_certificate", "log_level")
+RELOADABLE_SETTINGS: Final = (
+    *("tls_key", "tls_certificate", "peer_certificate", "log_level"),
+    *("advertised_host", "advertised_peer_port", "advertised_api_port"),
+)
 _REKEY_SETTINGS: Final = ("key", "new_key")
 """Storage settings that `tallystick node rekey` applies."""
 

@@ -87,7 +87,9 @@ class KeyFiles:
         return FileCheckpointSigner(path, self.read_plaintext(path))
 
     def open_tls_identity(self, config: NodeConfig) -> Identity:
-        return Identity(config.tls_key, config.tls_certificate, self.read_password(config.tls_key))
+        """Return the key and the certificate that the node presents to its peers."""
+        certificate = config.peer_certificate or config.tls_certificate
+        return Identity(config.tls_key, certificate, self.read_password(config.tls_key))
 
     def rewrite(self, paths: Iterable[Path], storage_key: KeyEncryptionKey | None) -> list[Path]:
         """Encrypt files under `storage_key`, or decrypt them if it is None. Return those that

@@ -11,7 +11,7 @@ import socket
 from pathlib import Path
 from typing import Final
 
-from tallystick.network.transport.peer_connections import Peer
+from tallystick.network.transport.peer import Peer
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, genesis_from_json, validate_genesis
@@ -20,6 +20,7 @@ from tallystick.node.config import NodeConfig, PeerConfig
 from tallystick.node.core.allowed_peers import was_removed
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.node_keys import KeyFiles
+from tallystick.node.peer_directory import merge_peers, read_learned_peers
 from tallystick.node.runtime.checkpoint_key import FileCheckpointSigner
 from tallystick.server.config import decode_text
 
@@ -135,6 +136,17 @@ def check_free_space(folder: Path) -> None:
 
 
 def load_peers(config: NodeConfig) -> list[Peer]:
+    """Return the configured peers, and those that the node has learned of from descriptors."""
+    return merge_peers(load_configured_peers(config), read_learned_peers(config.data).descriptors)
+
+
+def load_active_peers(config: NodeConfig) -> list[Peer]:
+    """Return the node's peers, except those that it knows to have left the validator set."""
+    retired_keys = read_learned_peers(config.data).retired_keys
+    return [peer for peer in load_peers(config) if peer.tls_key_hash not in retired_keys]
+
+
+def load_configured_peers(config: NodeConfig) -> list[Peer]:
     """Return the configured peers with their certificates. A peer whose certificate is unreadable
     carries the error and is not connected.
     """
@@ -156,8 +168,8 @@ def _load_peer(peer: PeerConfig) -> Peer:
 def check_members(
     config: NodeConfig, ledger: Ledger, vote_key: bytes, checkpoint_key: bytes | None
 ) -> None:
-    """Check that this node's keys match the current epoch and that all other validators are
-    configured as peers.
+    """Check that this node's keys match the current epoch and that the founding validators
+    among the current ones are configured as peers. Later ones introduce themselves.
 
     A node that is waiting to be added may list only some validators, of this or a later epoch,
     because it can follow blocks from any of them.
@@ -166,6 +178,7 @@ def check_members(
     is_validator = config.id in ledger.members
     source = f"epoch {epoch}" if epoch else "genesis"
     peer_ids = {peer.id for peer in config.peers}
+    founding_keys = {member.tls_key_hash for member in ledger.genesis.members}
     for member in ledger.voters:
         if member.id == config.id:
             if member.vote_key != vote_key:
@@ -182,7 +195,7 @@ def check_members(
                     f"{config.tls_certificate} does not match the TLS key that {source} lists "
                     f"for {member.name}"
                 )
-        elif is_validator and member.id not in peer_ids:
+        elif is_validator and member.tls_key_hash in founding_keys and member.id not in peer_ids:
             raise OperationalError(
                 f"{config.source} has no [[peers]] entry for validator {member.name} ({member.id})"
             )

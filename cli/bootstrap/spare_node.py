@@ -17,7 +17,7 @@ from typing import Final
 
 from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
 from tallystick.common.key_source import ExternalKey
-from tallystick.network.transport.peer_connections import find_pinned_certificate_error
+from tallystick.network.transport.peer import find_pinned_certificate_error
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_from_json

@@ -31,7 +31,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
 from tallystick.node.node_keys import KeyFiles
-from tallystick.node.preflight import load_genesis, load_peers
+from tallystick.node.preflight import load_active_peers, load_genesis
 from tallystick.node.storage.folder_contents import walk_user_entries
 
 _TCP_LISTEN = "0A"
@@ -107,7 +107,7 @@ def diagnose_node(settings: NodeConfig) -> Iterator[Finding]:
         yield unchecked_finding("peers", str(error), "make the node's TLS key available")
         return
     yield from diagnose_peers(
-        NodeId(settings.id), identity, load_peers(settings), read_max_clock_skew_ms(settings)
+        NodeId(settings.id), identity, load_active_peers(settings), read_max_clock_skew_ms(settings)
     )
 
 

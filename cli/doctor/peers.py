@@ -24,7 +24,7 @@ from tallystick.cli.doctor.findings import (
 from tallystick.network.handshake import should_dial
 from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH
 from tallystick.network.transport.https_client import BadHttpResponse, HttpsClient
-from tallystick.network.transport.peer_connections import Peer, find_pinned_certificate_error
+from tallystick.network.transport.peer import Peer, find_pinned_certificate_error
 from tallystick.network.transport.tls import Identity, create_client_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId

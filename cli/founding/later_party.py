@@ -49,7 +49,12 @@ def read_running_network(source: Path, via: Path | None) -> RunningNetwork:
 
 def _list_endpoints(network: NetworkFile) -> tuple[Endpoint, ...]:
     return tuple(
-        {"node": node.node, "name": node.name, "url": node.url, "tls_key_hash": node.tls_key_hash}
+        {
+            "node": node.node,
+            "name": node.name,
+            "url": node.public_url or node.url,
+            "tls_key_hash": node.tls_key_hash,
+        }
         for node in network.endpoints
     )
 

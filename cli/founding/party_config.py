@@ -16,13 +16,18 @@ from tallystick.cli.founding.exchange import read_document, write_document
 from tallystick.cli.founding.node_process import has_node_data
 from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
 from tallystick.cli.onboarding.node_descriptors import Invitation, build_node_descriptor
-from tallystick.cli.onboarding.node_setup import quote_toml, select_listen_address, write_node_files
+from tallystick.cli.onboarding.node_setup import (
+    quote_toml,
+    select_listen_address,
+    select_local_host,
+    write_node_files,
+)
 from tallystick.cli.onboarding.token_issuers import (
     ISSUERS_FILE,
     SUPERVISOR_SCOPES,
     render_issuer_tables,
 )
-from tallystick.common.address import format_url_host
+from tallystick.common.address import HostPort, format_url_host
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError, require_present
@@ -108,6 +113,7 @@ def configure_party(
         write_output(settings.configuration / ISSUERS_FILE, issuers.encode())
         write_node_files(invitation, settings, genesis, build_node_descriptor(descriptor))
         endpoint = _build_endpoint(descriptor, folder.settings.host or LOOPBACK, settings.api_port)
+        endpoint = localize_endpoint(endpoint)
         own_nodes = [endpoint if hosts else {**endpoint, "certificate": "node/tls.crt"}]
         books = [_create_books(folder, descriptor, is_observing=bool(hosts))]
     banks = {entry.id: entry.name for entry in Banks.of(genesis)}
@@ -142,6 +148,15 @@ def _build_endpoint(descriptor: PartyDescriptor, host: str, port: int) -> Endpoi
     card = build_node_descriptor(descriptor)
     url = f"https://{format_url_host(host)}:{port}"
     return {"node": card.id, "name": card.name, "url": url, "tls_key_hash": card.key_hash}
+
+
+def localize_endpoint(endpoint: Endpoint) -> Endpoint:
+    """Return the entry of one of the party's own servers, with a `url` that works behind NAT."""
+    public = HostPort.parse(str(endpoint["url"]).removeprefix("https://"))
+    local = HostPort(select_local_host(public.host), public.port)
+    if local == public:
+        return endpoint
+    return {**endpoint, "url": f"https://{local}", "public_url": endpoint["url"]}
 
 
 def _write_tokens(
@@ -202,7 +217,7 @@ def _create_books(
     endpoint = create_books_folder(plan)
     write_output(books_dir / ISSUERS_FILE, render_issuer_tables(descriptor, is_own=True).encode())
     _extend_books_config(books_dir / "books.toml", [] if follows_feed else [descriptor.name], host)
-    return {**endpoint, "certificate": "books/keys/tls.crt"}
+    return {**localize_endpoint(endpoint), "certificate": "books/keys/tls.crt"}
 
 
 def _extend_books_config(path: Path, node_names: Sequence[str], host: str) -> None:

@@ -14,7 +14,7 @@ from functools import partial
 
 from prometheus_client import CollectorRegistry
 
-from tallystick.network.transport.peer_connections import find_pinned_certificate_error
+from tallystick.network.transport.peer import find_pinned_certificate_error
 from tallystick.network.transport.tls import create_client_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
@@ -23,14 +23,15 @@ from tallystick.node.composition import compose_node, compose_observer
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.node_keys import KeyFiles, open_vote_signer
+from tallystick.node.peer_directory import read_learned_peers
 from tallystick.node.preflight import (
     check_free_space,
     check_listen_address,
     check_node_id,
     check_writable,
+    load_active_peers,
     load_checkpoint_signer,
     load_genesis,
-    load_peers,
     read_certificate_key_hash,
 )
 from tallystick.node.runtime.clock import WallClock
@@ -66,7 +67,7 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
     independent, so that one failure does not hide another.
     """
     problems = StartupProblems()
-    pin_errors = [find_pinned_certificate_error(peer) for peer in load_peers(settings)]
+    pin_errors = [find_pinned_certificate_error(peer) for peer in load_active_peers(settings)]
     problems.peer_errors = [message for message in pin_errors if message is not None]
     problems.peer_errors += _find_key_mismatches(settings)
     now_s = time.time()
@@ -100,9 +101,7 @@ def check_startup(settings: NodeConfig) -> StartupProblems:
 
 def _find_key_mismatches(settings: NodeConfig) -> Iterator[str]:
     """Yield an error message for each peer whose pinned TLS key differs from the one in the genesis
-    document.
-
-    A validator's key never changes for a given id, so this check is valid in every epoch.
+    document, unless the node has seen that id with another key.
     """
     try:
         genesis_key_hashes = {
@@ -110,9 +109,11 @@ def _find_key_mismatches(settings: NodeConfig) -> Iterator[str]:
         }
     except OperationalError:
         return  # reported by the file checks
+    learned_ids = {entry.node for entry in read_learned_peers(settings.data).descriptors}
     for peer in settings.peers:
         pinned_hash = bytes.fromhex(peer.tls_key_hash.removeprefix("0x"))
-        if genesis_key_hashes.get(peer.id, pinned_hash) != pinned_hash:
+        is_different = genesis_key_hashes.get(peer.id, pinned_hash) != pinned_hash
+        if is_different and peer.id not in learned_ids:
             yield f"the pinned key of peer {peer.id} ({peer.name}) differs from the genesis document"
 
 

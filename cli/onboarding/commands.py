@@ -26,6 +26,7 @@ from tallystick.network.transport.tls import extract_certificates
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
+from tallystick.node.config import NodeConfig
 from tallystick.server.auth.jwks import load_jwks
 from tallystick.server.config import decode_text
 from tallystick.wallet.errors import BadFile
@@ -40,7 +41,9 @@ def invite(
     out: Annotated[Path, typer.Option("--out", help="Invitation file to write.")],
     host: Annotated[
         str,
-        typer.Option(help="Address at which the new node can reach this one (default: peer_host)."),
+        typer.Option(
+            help="Address at which the new node can reach this one (default: advertised_host, or else peer_host)."
+        ),
     ] = "",
     as_json: Json = False,
 ) -> None:
@@ -48,24 +51,21 @@ def invite(
     keys and all peers. It contains no secrets.
     """
     settings = load_node_settings(config)
-    host = host or settings.peer_host
+    host = host or settings.advertised_host or settings.peer_host
     if settings.role == "member" and host in UNREACHABLE_HOSTS:
         fail(
             f"{settings.name} listens on {host}; use --host to give the address at which other "
             "nodes can reach it"
         )
-    nodes = [
-        (settings.id, settings.name, settings.tls_certificate, host, settings.peer_port),
-        *((peer.id, peer.name, peer.certificate, peer.host, peer.port) for peer in settings.peers),
-    ]
     try:
+        nodes = _list_nodes(settings, host)
         descriptors = []
         for node_id, name, certificate, node_host, port in nodes:
             is_validator = node_id < OBSERVER_ID_MIN
             descriptor = Card(
                 id=node_id,
                 name=name,
-                certificate=_read_certificates(certificate),
+                certificate=certificate,
                 host=node_host if is_validator else "",
                 port=port if is_validator else 0,
             )
@@ -93,6 +93,25 @@ def invite(
         "Read this fingerprint to them by phone; their command must print the same: "
         f"{invitation_fingerprint}",
     )
+
+
+def _list_nodes(settings: NodeConfig, host: str) -> list[tuple[int, str, str, str, int]]:
+    """Return the id, name, certificate, host and port of this node and of its current peers.
+
+    A validator whose address this node has not approved is left out. It introduces itself.
+    """
+    from tallystick.node.preflight import load_active_peers
+
+    certificate = _read_certificates(settings.peer_certificate or settings.tls_certificate)
+    port = settings.advertised_peer_port or settings.peer_port
+    nodes = [(settings.id, settings.name, certificate, host, port)]
+    for peer in load_active_peers(settings):
+        if peer.certificate_error:
+            raise OperationalError(peer.certificate_error)
+        if peer.host or not peer.has_descriptor:
+            certificate = extract_certificates(peer.certificate_pem.encode()).decode()
+            nodes.append((peer.node, peer.name, certificate, peer.host, peer.port))
+    return nodes
 
 
 def prepare(
@@ -206,8 +225,9 @@ def add_peer(
     config: Config,
     as_json: Json = False,
 ) -> None:
-    """Add another bank's node as a peer. `node reload` applies the change to a running node."""
+    """Add another bank's node as a peer. A running node applies the change at once."""
     from tallystick.cli.onboarding.add_peer import add_peer as add_peer_to_config
+    from tallystick.cli.onboarding.add_peer import reload_node
 
     settings = load_node_settings(config)
     try:
@@ -223,12 +243,8 @@ def add_peer(
     else:
         message = f"{peer.name} ({peer.id}) is already a peer of {settings.name}"
     document = {"peer": peer.id, "added": is_new, "fingerprint": fingerprint}
-    print_result(
-        as_json,
-        document,
-        message,
-        f"To apply the change: tallystick node reload --config {config}",
-    )
+    print_result(as_json, document, message)
+    reload_node(settings)
 
 
 def host_bank(

@@ -6,6 +6,7 @@ created by `cli.systemd`, and the governor admits a validator with the `wallet` 
 
 import json
 import shutil
+import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -72,6 +73,8 @@ checkpoint_key = {checkpoint_key}
 guard = {guard}
 peer_host = {peer_host}
 peer_port = {peer_port}
+# Where the others reach this node. `tallystick network move` changes it.
+advertised_host = {advertised_host}
 """
 _STORAGE_TOML: Final = """
 [storage]
@@ -257,8 +260,27 @@ def create_node_keys(settings: NewNodeSettings) -> MemberKeys | None:
 
 
 def select_listen_address(host: str) -> str:
-    """Return the address on which a server listens that others reach at `host`."""
-    return host if is_ip_address(host) else "::"
+    """Return the address on which a server listens that others reach at `host`.
+
+    That is every interface, unless `host` is one of this machine's IP addresses.
+    """
+    if not is_ip_address(host):
+        return "::"
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
+            probe.bind((host, 0))
+    except OSError:  # behind NAT, a load balancer or a container's published port
+        return "::" if ":" in host else "0.0.0.0"  # noqa: S104
+    return host
+
+
+def select_local_host(host: str) -> str:
+    """Return the address at which this machine reaches its own server, which others reach at
+    `host`. A NAT gateway may not forward connections from the inside.
+    """
+    if not is_ip_address(host) or select_listen_address(host) == host:
+        return host
+    return "::1" if ":" in host else "127.0.0.1"
 
 
 def _render_node_toml(settings: NewNodeSettings, invitation: Invitation, is_joining: bool) -> str:
@@ -292,5 +314,6 @@ def _render_node_toml(settings: NewNodeSettings, invitation: Invitation, is_join
             guard=quote_toml(str(keys_dir / "guard")),
             peer_host=quote_toml(select_listen_address(settings.host)),
             peer_port=settings.peer_port,
+            advertised_host=quote_toml(settings.host),
         )
     return text + _STORAGE_TOML.format(key=quote_toml(f"file:{keys_dir / 'storage.key'}"))

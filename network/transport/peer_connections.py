@@ -1,7 +1,10 @@
 """Maintains one connection between each pair of nodes.
 
 Between validators, the lower id dials and the higher id listens. Observers dial and are never
-dialled. If an authenticated peer connects twice, the newer connection wins. `PeerUp` and `PeerDown`
+dialled. A validator that advertises an address also dials the peers that fail to dial it, because
+they may not have approved that address yet.
+
+If an authenticated peer connects twice, the newer connection wins. `PeerUp` and `PeerDown`
 alternate for each peer, and `PeerUp` follows the hello exchange. Frames for a disconnected peer are
 dropped and counted; the core repeats its requests after reconnection.
 
@@ -13,11 +16,13 @@ import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import count
 from random import Random
 
 import structlog
 from aiohttp import (
+    ClientConnectorError,
     ClientError,
     ClientSession,
     ClientTimeout,
@@ -48,13 +53,22 @@ from tallystick.network.transport.connection import (
 )
 from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH, connect, explain_dial_error
 from tallystick.network.transport.listen_socket import listen as begin_to_listen
+from tallystick.network.transport.peer import Peer, find_pinned_certificate_error
+from tallystick.network.transport.peer_messages import (
+    DESCRIPTORS_MESSAGE,
+    MESSAGE_ROUTE,
+    PROTOCOL_LOG,
+    MessageHandler,
+    create_protocol,
+    post_message,
+    serve_message,
+)
 from tallystick.network.transport.peer_reports import REPORT_ROUTE, receive_report, send_report
 from tallystick.network.transport.tls import (
     Identity,
     create_client_context,
     create_server_context,
     get_peer_key_hash,
-    spki_hash,
     trust_certificates,
 )
 from tallystick.network.wire import bounds
@@ -67,6 +81,9 @@ ADMISSION_SECONDS = 1.0
 PROBE_SECONDS = 3
 """How often a node that has never been connected probes its peers for the reason (`_probe`)."""
 
+REVERSE_DIAL_SECONDS = 1.5
+"""How long a peer gets to dial before this node dials it. This exceeds the peer's backoff."""
+
 HANDSHAKE_SECONDS_MAX = DIAL_SECONDS_MAX
 """The TLS handshake timeout for incoming connections, equal to the dial timeout.
 
@@ -74,23 +91,6 @@ Without it, an idle client would hold a file descriptor for asyncio's default of
 """
 
 _log = structlog.get_logger("links")
-
-
-@dataclass(frozen=True, slots=True)
-class Peer:
-    """A peer node's identity and, if this node dials it, its address."""
-
-    node: NodeId
-    name: str
-    tls_key_hash: bytes
-    """The 32-byte pinned key hash, from genesis for validators and from the configuration for
-    observers.
-    """
-    certificate_pem: str
-    host: str = ""
-    port: int = 0
-    certificate_error: str = ""
-    """The reason why `certificate_pem` is empty, if it is. Such a peer is never connected."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,6 +168,9 @@ class PeerConnections:
         self._is_admitted: Callable[[NodeId, bytes], bool] = lambda node, tls_key_hash: True
         self.build_report: Callable[[NodeId], Awaitable[bytes]] | None = None
         """Returns a report on this node or a peer. None in maintenance, when reports are empty."""
+        self.message_handlers: dict[str, MessageHandler] = {}
+        self.introduction = b""
+        """This node's encoded address descriptor, if it advertises an address."""
 
     # Lifecycle
 
@@ -228,17 +231,19 @@ class PeerConnections:
         for node, reason in self.peer_errors.items():
             self._log_once(node, "not connected", reason)
 
-    def reconfigure(self, peers: Sequence[Peer], identity: Identity) -> None:
-        """Reload the peer list and this node's certificate while running.
+    def reload_identity(self, identity: Identity) -> None:
+        """Reload this node's certificate while running.
 
-        Connections to unchanged peers stay open. If this node's key and certificate are unusable,
-        raises `OperationalError` and changes nothing.
+        If the key and certificate are unusable, raises `OperationalError` and changes nothing.
         """
         # test first: a failed load also discards the context's previous key
         create_client_context(identity, ())
         for context in (self._dial_context, self._listen_context):
             if context is not None:
                 context.load_cert_chain(identity.certificate, identity.key, identity.password)
+
+    def update_peers(self, peers: Sequence[Peer]) -> None:
+        """Replace the peer list while running. Connections to unchanged peers stay open."""
         previous_peers = self._peers
         self._set_peers(peers)
         for node, connection in list(self._connections.items()):
@@ -254,7 +259,7 @@ class PeerConnections:
         dial_targets = {
             peer.node
             for peer in self._peers.values()
-            if should_dial(self._hello.node, peer.node) and peer.host
+            if peer.host and (self.introduction or should_dial(self._hello.node, peer.node))
         }
         for node in self._dialers.keys() - dial_targets:
             self._dialers.pop(node).cancel()
@@ -337,14 +342,22 @@ class PeerConnections:
             return None
         return await receive_report(self._session, peer.host, peer.port, peer.tls_key_hash, subject)
 
+    async def post(self, peer: Peer, name: str, message: bytes) -> bytes | None:
+        """Send a message to a peer's handler `name`, and return its response, if any."""
+        return await post_message(self._dial_context, peer.host, peer.port, name, message)
+
     # Dialling
 
     async def _dial_forever(self, node: NodeId) -> None:
         """Keep a peer connected, redialling its currently configured address with backoff."""
         attempt = 0
         while True:
+            if not should_dial(self._hello.node, node):
+                await asyncio.sleep(REVERSE_DIAL_SECONDS)
+                attempt = 0
+            is_banned = self._budgets[node].is_banned(self._clock())
             try:
-                if not self._budgets[node].is_banned(self._clock()) and await self._dial(
+                if not (is_banned or node in self._connections) and await self._dial(
                     self._peers[node]
                 ):
                     attempt = 0
@@ -368,6 +381,10 @@ class PeerConnections:
             socket = await self._connect(session, peer)
         except (ClientError, OSError, TimeoutError) as error:
             self._log_once(peer.node, "not connected", explain_dial_error(error))
+            if self.introduction and not isinstance(error, ClientConnectorError | TimeoutError):
+                context = create_client_context(None, (peer.certificate_pem,))
+                address = peer.host, peer.port
+                await post_message(context, *address, DESCRIPTORS_MESSAGE, self.introduction)
             return False
         key_hash = get_peer_key_hash(socket.get_extra_info("ssl_object"))
         if key_hash != peer.tls_key_hash:
@@ -414,11 +431,19 @@ class PeerConnections:
         app = web.Application()
         app.router.add_get(PATH, self._accept)
         app.router.add_get(REPORT_ROUTE, self._serve_report)
-        self._runner = web.AppRunner(app, access_log=None, shutdown_timeout=CLOSE_SECONDS_MAX)
-        await self._runner.setup()
-        protocol_factory = require_present(
-            self._runner.server, "the aiohttp runner has no server after setup"
+        app.router.add_post(
+            MESSAGE_ROUTE, partial(serve_message, self.message_handlers, self._identify)
         )
+        self._runner = web.AppRunner(
+            app,
+            access_log=None,
+            logger=PROTOCOL_LOG,
+            auto_decompress=False,
+            shutdown_timeout=CLOSE_SECONDS_MAX,
+        )
+        await self._runner.setup()
+        server = require_present(self._runner.server, "the aiohttp runner has no server")
+        protocol_factory = partial(create_protocol, server)
         try:
             self._server = await begin_to_listen(
                 protocol_factory, listen.host, listen.port, context, HANDSHAKE_SECONDS_MAX
@@ -454,7 +479,7 @@ class PeerConnections:
             self.counters.refused += 1
             self._log_once(node, "peer refused", "its key is no longer in the validator set")
             raise web.HTTPGone(text="this key is no longer in the validator set")
-        if node is None or should_dial(self._hello.node, node):
+        if node is None or not self._may_dial_us(node):
             self.counters.refused += 1
             raise web.HTTPForbidden(text="this key is not allowed to connect to this node")
         if self._budgets[node].is_banned(self._clock()):
@@ -468,6 +493,10 @@ class PeerConnections:
         await socket.prepare(request)
         await self._run_connection(socket, node)
         return socket
+
+    def _may_dial_us(self, node: NodeId) -> bool:
+        is_unreached = self._peers[node].has_descriptor and node not in self._connections
+        return is_unreached or not should_dial(self._hello.node, node)
 
     # Running a connection
 
@@ -531,22 +560,3 @@ class PeerConnections:
         The node's core receives no such events for observers.
         """
         return get_role(node) is Role.MEMBER
-
-
-def find_pinned_certificate_error(peer: Peer) -> str | None:
-    """Return an error message if a peer's certificate is unusable or has the wrong key, else
-    None.
-    """
-    if peer.certificate_error:
-        return peer.certificate_error
-    try:
-        key_hash = spki_hash(peer.certificate_pem.encode())
-        trust_certificates(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), (peer.certificate_pem,))
-    except (ValueError, OperationalError) as error:
-        return f"the certificate of peer {peer.node} ({peer.name}) cannot be read: {error}"
-    if key_hash != peer.tls_key_hash:
-        return (
-            f"the certificate of peer {peer.node} ({peer.name}) has key {key_hash.hex()[:16]}, "
-            f"but the pinned key is {peer.tls_key_hash.hex()[:16]}"
-        )
-    return None

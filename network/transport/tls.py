@@ -2,8 +2,8 @@
 
 A node is identified by its key. Python's `ssl` module has no verification callback, so OpenSSL is
 configured to trust exactly the peers' certificates, without a CA, chain or date check. After the
-handshake, the presented key is looked up among the pins. Renewing a certificate for the same key
-therefore requires distributing the new file, but not changing the genesis document.
+handshake, the presented key is looked up among the pins. A node therefore keeps presenting its
+first certificate to its peers when the one for its API is renewed.
 
 Session resumption is disabled, so that a session ticket cannot outlive a removed pin.
 """
@@ -25,6 +25,7 @@ from cryptography.hazmat.primitives.serialization import (
     NoEncryption,
     PrivateFormat,
     PublicFormat,
+    load_pem_private_key,
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
@@ -60,17 +61,33 @@ def create_tls_identity(
     as curl with --cacert; nodes do not verify them.
     """
     private_key = ec.generate_private_key(ec.SECP256R1())
+    signed_certificate = build_certificate(name, private_key, hosts)
+    pem = private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    try:
+        create_private_file(key, pem)
+    except FileExistsError:
+        raise OperationalError(
+            f"{key} already exists; refusing to overwrite a private key."
+        ) from None
+    certificate.write_bytes(signed_certificate.public_bytes(Encoding.PEM))
+    return _spki_hash(signed_certificate)
+
+
+def build_certificate(
+    name: str, private_key: ec.EllipticCurvePrivateKey, hosts: Iterable[str], days: int = VALID_DAYS
+) -> x509.Certificate:
+    """Return a self-signed certificate that is valid for `days` days from yesterday."""
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     valid_from = datetime.now(UTC).replace(microsecond=0) - timedelta(days=1)
     key_usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    signed_certificate = (
+    return (
         x509.CertificateBuilder()
         .subject_name(subject)
         .issuer_name(subject)
         .public_key(private_key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(valid_from)
-        .not_valid_after(valid_from + timedelta(days=VALID_DAYS))
+        .not_valid_after(valid_from + timedelta(days=days))
         .add_extension(
             x509.SubjectAlternativeName([_to_general_name(host) for host in hosts]), critical=False
         )
@@ -81,15 +98,17 @@ def create_tls_identity(
         .add_extension(x509.ExtendedKeyUsage(key_usages), critical=False)
         .sign(private_key, SHA256())
     )
-    pem = private_key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+
+
+def load_signing_key(identity: Identity) -> ec.EllipticCurvePrivateKey:
+    """Return a server's TLS key. Raises `OperationalError` if it is unreadable or no EC key."""
     try:
-        create_private_file(key, pem)
-    except FileExistsError:
-        raise OperationalError(
-            f"{key} already exists; refusing to overwrite a private key."
-        ) from None
-    certificate.write_bytes(signed_certificate.public_bytes(Encoding.PEM))
-    return _spki_hash(signed_certificate)
+        key = load_pem_private_key(identity.key.read_bytes(), identity.password)
+    except (OSError, ValueError, TypeError) as error:
+        raise OperationalError(f"cannot use {identity.key}: {error}") from None
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise OperationalError(f"cannot sign with {identity.key}: it is not an elliptic curve key")
+    return key
 
 
 def extract_certificates(pem: bytes) -> bytes:
@@ -113,18 +132,20 @@ def spki_hash(certificate: bytes) -> bytes:
 
 
 def create_server_context(identity: Identity, trusted_pem: Iterable[str]) -> ssl.SSLContext:
-    """Return a TLS 1.3 server context that requires one of the trusted client certificates."""
+    """Return a TLS 1.3 server context that accepts a trusted client certificate, or none."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.num_tickets = 0
+    context.verify_mode = ssl.CERT_OPTIONAL
     return _configure_pinned_tls(context, identity, trusted_pem)
 
 
-def create_client_context(identity: Identity, trusted_pem: Iterable[str]) -> ssl.SSLContext:
-    """Return a TLS 1.3 client context that presents this node's certificate and trusts only
-    peers.
+def create_client_context(identity: Identity | None, trusted_pem: Iterable[str]) -> ssl.SSLContext:
+    """Return a TLS 1.3 client context that trusts only peers. It presents this node's certificate,
+    unless `identity` is None.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
+    context.verify_mode = ssl.CERT_REQUIRED
     return _configure_pinned_tls(context, identity, trusted_pem)
 
 
@@ -139,18 +160,19 @@ def get_peer_key_hash(connection: object) -> bytes | None:
 
 
 def _configure_pinned_tls(
-    context: ssl.SSLContext, identity: Identity, trusted_pem: Iterable[str]
+    context: ssl.SSLContext, identity: Identity | None, trusted_pem: Iterable[str]
 ) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.verify_mode = ssl.CERT_REQUIRED
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN | NO_CHECK_TIME
+    trust_certificates(context, trusted_pem)
+    if identity is None:
+        return context
     try:
         context.load_cert_chain(identity.certificate, identity.key, identity.password)
     except (OSError, ssl.SSLError) as error:
         raise OperationalError(
             f"cannot use {identity.certificate} with {identity.key}: {error}"
         ) from error
-    trust_certificates(context, trusted_pem)
     return context
 
 

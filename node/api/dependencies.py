@@ -10,6 +10,7 @@ from prometheus_client import CollectorRegistry
 from tallystick.contracts.aml.active_limits import active_rules
 from tallystick.contracts.aml.headroom import Headroom, compute_headroom
 from tallystick.network.proofs.validator_set import MemberSet
+from tallystick.network.transport.address_descriptor import DESCRIPTORS
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import TxDigest
@@ -139,6 +140,8 @@ class ApiDependencies:
     """Whether callers without `read:all` get signed records instead of state proofs."""
     survey_validators: Callable[[], Awaitable[ValidatorSurvey]] | None = None
     """Collects the reports of the connected peers. None on an observer."""
+    encode_descriptors: Callable[[], bytes] = lambda: DESCRIPTORS.encode(())
+    """Returns the address descriptors of this node and its peers."""
 
 
 DEPENDENCIES = web.AppKey("parts", ApiDependencies)

@@ -1,4 +1,5 @@
-"""Serves the survey of validators with which a client checks a validator set change.
+"""Serves the survey of validators with which a client checks a validator set change, and the
+validators' address descriptors.
 
 The models document `network.wire.validator_survey` in the OpenAPI document.
 """
@@ -70,6 +71,12 @@ class ValidatorsResponse(_Model):
     nodes: list[SurveyedNode]
 
 
+class DescriptorsResponse(_Model):
+    """A MessagePack array of address descriptors. Verify each against the validator set."""
+
+    descriptors: Hex
+
+
 ROUTES: Final = RouteTable()
 
 
@@ -90,3 +97,9 @@ async def survey_validators(request: web.Request) -> ValidatorsResponse:
     if survey is None:
         raise Refused(RejectReason.NOT_READY, "This node has no peer connections to survey.")
     return ValidatorsResponse.model_validate(msgspec.to_builtins(await survey()))
+
+
+@ROUTES.add("descriptors", "GET /v1/descriptors", ANYBODY_KNOWN)
+async def get_descriptors(request: web.Request) -> DescriptorsResponse:
+    """Get the addresses that the validators advertise, each signed with the validator's TLS key."""
+    return DescriptorsResponse(descriptors=request.app[DEPENDENCIES].encode_descriptors().hex())

@@ -198,7 +198,6 @@ class Consortium:
 
         def add_peer(peer: Party) -> None:
             peer.run("node", "add-peer", descriptor, "--config", "node/node.toml")
-            peer.running[peer.name].process.send_signal(signal.SIGHUP)
 
         run_concurrently(peers, add_peer)
         party.start(name)

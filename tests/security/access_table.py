@@ -113,6 +113,7 @@ LEDGER_READS = {
     ),
     "GET /v1/status": allow(NETWORK | CUSTOMER),
     "GET /v1/epochs": allow(NETWORK | CUSTOMER),
+    "GET /v1/descriptors": allow(NETWORK),
     **for_routes(
         allow(SUPERVISORS),
         "GET /v1/blocks",

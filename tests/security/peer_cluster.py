@@ -10,7 +10,8 @@ from random import Random
 from aiohttp import ClientSession, ClientWebSocketResponse, TCPConnector
 
 from tallystick.network.handshake import PROTOCOL_VERSION, Hello, get_role
-from tallystick.network.transport.peer_connections import ListenAddress, Peer, PeerConnections
+from tallystick.network.transport.peer import Peer
+from tallystick.network.transport.peer_connections import ListenAddress, PeerConnections
 from tallystick.network.transport.tls import (
     Identity,
     create_client_context,

@@ -184,6 +184,7 @@ def iter_get_requests(network: RealNetwork) -> Iterator[tuple[str, str]]:
             "/v1/status",
             "/v1/clients",
             "/v1/validators",
+            "/v1/descriptors",
             "/v1/genesis",
             "/metrics",
             f"/v1/receipts/{settled_path}",

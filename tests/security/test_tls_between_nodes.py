@@ -58,6 +58,11 @@ async def cluster(tmp_path: Path) -> AsyncIterator[PeerCluster]:
         await links.stop()
 
 
+def reconfigure(links: PeerConnections, peers, identity: Identity) -> None:
+    links.reload_identity(identity)
+    links.update_peers(peers)
+
+
 async def _assert_refused(
     cluster: PeerCluster, session: ClientSession, dial: Awaitable[WebSocket]
 ) -> None:
@@ -439,14 +444,14 @@ async def test_reconfigure_keeps_other_peers_connected(cluster: PeerCluster) -> 
     _, third_sink = await cluster.start(3, (1,))
     links, sink = await cluster.start(1, (2,))
     await second_sink.wait_until(lambda: second_sink.up == [1])
-    links.reconfigure(
-        [cluster.peers[NodeId(2)], cluster.peers[NodeId(3)]], cluster.ensure_identity(1)
+    reconfigure(
+        links, [cluster.peers[NodeId(2)], cluster.peers[NodeId(3)]], cluster.ensure_identity(1)
     )
     await third_sink.wait_until(lambda: third_sink.up == [1])
     await sink.wait_until(lambda: sink.up == [2, 3])
     assert (sink.down, second_sink.down) == ([], [])
 
-    links.reconfigure([cluster.peers[NodeId(3)]], cluster.ensure_identity(1))
+    reconfigure(links, [cluster.peers[NodeId(3)]], cluster.ensure_identity(1))
     await second_sink.wait_until(lambda: second_sink.down == [1])
     assert (links.connected_peers, third_sink.down) == ((3,), [])
 
@@ -458,7 +463,7 @@ async def test_moved_peer_is_dialled_at_new_address(cluster: PeerCluster) -> Non
     links, sink = await cluster.start(1, (2,))
     await eventually(lambda: links.counters.dials > 0)
     await cluster.start(2, (1,))
-    links.reconfigure([cluster.peers[NodeId(2)]], cluster.ensure_identity(1))
+    reconfigure(links, [cluster.peers[NodeId(2)]], cluster.ensure_identity(1))
     await sink.wait_until(lambda: sink.up == [2])
 
 
@@ -470,13 +475,13 @@ async def test_renewed_certificate_applies_without_restart(cluster: PeerCluster)
     await sink.wait_until(lambda: sink.up == [1])
     files.certificate.write_bytes(old + new)
     cluster.pin(1)
-    listener.reconfigure([cluster.peers[NodeId(1)]], cluster.ensure_identity(2))
+    reconfigure(listener, [cluster.peers[NodeId(1)]], cluster.ensure_identity(2))
     files.certificate.write_bytes(new)
-    dialer.reconfigure([cluster.peers[NodeId(2)]], files)
+    reconfigure(dialer, [cluster.peers[NodeId(2)]], files)
     assert sink.down == []
-    dialer.reconfigure([], files)
+    reconfigure(dialer, [], files)
     await sink.wait_until(lambda: sink.down == [1])
-    dialer.reconfigure([cluster.peers[NodeId(2)]], files)
+    reconfigure(dialer, [cluster.peers[NodeId(2)]], files)
     await sink.wait_until(lambda: sink.up == [1, 1])
 
 
@@ -486,7 +491,7 @@ async def test_reconfigure_rejects_mismatched_key(cluster: PeerCluster) -> None:
     await sink.wait_until(lambda: sink.up == [1])
     mismatched = Identity(cluster.ensure_identity(2).key, cluster.ensure_identity(1).certificate)
     with pytest.raises(OperationalError, match="cannot use"):
-        dialer.reconfigure([], mismatched)
+        reconfigure(dialer, [], mismatched)
     assert (dialer.connected_peers, sink.down) == ((2,), [])
 
 

@@ -13,6 +13,7 @@ from tallystick.network.proofs.block_range import BlockRange, BlockRangeResponse
 from tallystick.network.proofs.epoch_steps import EpochPage
 from tallystick.network.proofs.feed_pages import FeedPage, SignedFeedSummary
 from tallystick.network.proofs.incoming_findings import IncomingBatch
+from tallystick.network.transport.address_descriptor import AddressDescriptor
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.validator_survey import SurveyedNode
 from tallystick.node.core import messages
@@ -30,7 +31,7 @@ TYPES_BY_CHANNEL = {
 }
 FEED_TYPES = (BlockRangeResponse, BlockRange, FeedPage, SignedFeedSummary, IncomingBatch, EpochPage)
 FILE_TYPES = (SignedReport,)
-REPORT_TYPES = (SurveyedNode,)
+REPORT_TYPES = (SurveyedNode, AddressDescriptor)
 ROW = re.compile(r"^\| `([\w.]+)` \| (.+?) \| \S.* \|$", re.MULTILINE)
 
 

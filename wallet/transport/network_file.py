@@ -44,6 +44,8 @@ class EndpointEntry(Struct, frozen=True):
     certificate: str = ""
     owner_bank: int = 0
     """For a books service, the number of the bank that runs it for itself, or 0 if it is shared."""
+    public_url: str = ""
+    """The address for other sites, if `url` works only on the server's own machine."""
 
     @property
     def pin(self) -> bytes:

@@ -14,7 +14,7 @@ import pytest
 
 from tallystick.cli.doctor.findings import Finding, Verdict
 from tallystick.cli.doctor.peers import diagnose_peers
-from tallystick.network.transport.peer_connections import Peer
+from tallystick.network.transport.peer import Peer
 from tallystick.network.transport.tls import (
     Identity,
     create_server_context,

@@ -15,7 +15,6 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallystick.common.time_units import DAY_S
 from tallystick.network.transport.tls import VALID_DAYS, create_tls_identity, spki_hash
-from tallystick.node.api.credential_expiry import parse_peer_certificate_expiry
 from tallystick.server.http.expiry_monitor import iter_client_certificate_expiries
 from tallystick.server.process.credential_expiry import (
     CredentialKind,
@@ -97,25 +96,6 @@ def make_certificate(key: PrivateKey, expires_s: int) -> bytes:
     end = datetime.fromtimestamp(expires_s, UTC)
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, begin, end)
     return builder.sign(key, SHA256()).public_bytes(Encoding.PEM)
-
-
-def test_renewed_peer_certificate_counts_in_any_position() -> None:
-    """The manual says to append the new certificate after the old one, so that both are accepted
-    during the changeover.
-    """
-    key, other_key = generate_private_key(SECP256R1()), generate_private_key(SECP256R1())
-    old, new = make_certificate(key, NOW_S - 9), make_certificate(key, NOW_S + 9)
-    pin = spki_hash(new).hex()
-    for file in (old + new, new + old):
-        assert parse_peer_certificate_expiry(file, pin) == NOW_S + 9
-    assert (
-        parse_peer_certificate_expiry(old + make_certificate(other_key, NOW_S + 99), pin)
-        == NOW_S - 9
-    )
-    assert (
-        parse_peer_certificate_expiry(old, spki_hash(make_certificate(other_key, NOW_S)).hex())
-        == NOW_S - 9
-    )
 
 
 def test_client_with_two_certificates_uses_later_expiry(tmp_path: Path) -> None:
