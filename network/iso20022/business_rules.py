@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from tallystick.network.iso20022 import amounts
+from tallystick.network.iso20022.component_builder import ORIGINAL_AGENT_PATHS
 from tallystick.network.iso20022.values import (
     BankTransfer,
     Content,
@@ -21,6 +22,8 @@ from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_element import Element
 
 ADDRESS_LINES_MAX: Final = 2
+NO_TRANSACTION_IDS: Final = (None, "NOTPROVIDED", "NONREF")
+"""Values of `TxId` that identify no payment."""
 
 _PACS_009_VARIANTS: Final = ("", "CORE", "COV")
 """Suffixes that T2 appends to the name of a pacs.009 in the header's `MsgDefIdr`."""
@@ -85,22 +88,40 @@ def _check_required_elements(
             yield tag, None, "is missing: it is required for settlement"
 
 
-def _make_payment_rule(amount_path: str, uetr_path: str) -> Rule:
-    """Return the rule that checks an interbank payment's UETR, date, agents and amount."""
+def _make_payment_rule(amount_path: str, check_ids: Rule) -> Rule:
+    """Return the rule that checks an interbank payment's ids, date, agents and amount."""
 
     def check_payment(payment: Element, message: Element) -> Iterator[RuleViolation]:
-        if payment.find(uetr_path) is None:
-            yield (
-                uetr_path,
-                None,
-                "is missing: it is required to identify the payment between banks",
-            )
+        yield from check_ids(payment, message)
         yield from _check_required_elements(
             payment, message, "IntrBkSttlmDt", "InstgAgt", "InstdAgt"
         )
         yield from _check_positive_amount(payment, amount_path)
 
     return check_payment
+
+
+def _check_ids(
+    payment: Element, prefix: str, agent_paths: Sequence[str], default_agent: Element | None = None
+) -> Iterator[RuleViolation]:
+    """Require a UETR, or else a `TxId` and the debtor agent at the first of `agent_paths`."""
+    if payment.find(f"{prefix}UETR") is not None:
+        return
+    agent = next(filter(None, map(payment.find, agent_paths)), default_agent)
+    if payment.find_text(f"{prefix}TxId") in NO_TRANSACTION_IDS:
+        yield f"{prefix}UETR", None, f"is missing: identify the payment by it or by {prefix}TxId"
+    elif agent_paths and not (
+        agent and agent.find_text("FinInstnId/BICFI", "FinInstnId/ClrSysMmbId/MmbId")
+    ):
+        yield agent_paths[0], None, "needs a BIC or member id to identify a payment without a UETR"
+
+
+def _check_payment_ids(payment: Element, message: Element) -> Iterator[RuleViolation]:
+    is_covered = message.find_text("GrpHdr/SttlmInf/SttlmMtd") == "COVE"
+    if (is_covered or payment.find("UndrlygCstmrCdtTrf")) and not payment.find("PmtId/UETR"):
+        yield "PmtId/UETR", None, "is missing: it is required to link a payment and its cover"
+    else:
+        yield from _check_ids(payment, "PmtId/", ("DbtrAgt", "Dbtr"))
 
 
 def _check_positive_amount(payment: Element, path: str) -> Iterator[RuleViolation]:
@@ -185,18 +206,23 @@ def _make_payment_list_rule(tag: str) -> Rule:
     return check_payment_list
 
 
-def _check_original_uetr(payment: Element, _: Element) -> Iterator[RuleViolation]:
-    if payment.find("OrgnlUETR") is None:
-        yield "OrgnlUETR", None, "is missing: it is required to identify the payment between banks"
+def _check_original_ids(payment: Element, _: Element) -> Iterator[RuleViolation]:
+    yield from _check_ids(payment, "Orgnl", ORIGINAL_AGENT_PATHS)
 
 
-def _check_status_uetr(payment: Element, message: Element) -> Iterator[RuleViolation]:
-    """Require a status report entry to identify its payment by UETR.
+def _check_requested_ids(payment: Element, message: Element) -> Iterator[RuleViolation]:
+    """Check a status request, whose instructing agent is the default debtor agent."""
+    paths = (*ORIGINAL_AGENT_PATHS, "InstgAgt")
+    yield from _check_ids(payment, "Orgnl", paths, message.find_in_group_header("InstgAgt"))
+
+
+def _check_status_ids(payment: Element, _: Element) -> Iterator[RuleViolation]:
+    """Require a status report entry to identify its payment by UETR or `TxId`.
 
     The status of a payment from a customer's message (pain.001) is exempt.
     """
     if not (payment.find_text("OrgnlGrpInf/OrgnlMsgNmId") or "").startswith("pain."):
-        yield from _check_original_uetr(payment, message)
+        yield from _check_ids(payment, "Orgnl", ())
 
 
 def _check_status_report(message: Element, _: Element) -> Iterator[RuleViolation]:
@@ -218,23 +244,23 @@ def _check_recall(message: Element, _: Element) -> Iterator[RuleViolation]:
 
 RULES: Final[dict[str, Rule]] = {
     "Address": _check_address,
-    "CustomerPayment": _make_payment_rule("IntrBkSttlmAmt", "PmtId/UETR"),
-    "BankPayment": _make_payment_rule("IntrBkSttlmAmt", "PmtId/UETR"),
-    "ReturnedPayment": _make_payment_rule("RtrdIntrBkSttlmAmt", "OrgnlUETR"),
+    "CustomerPayment": _make_payment_rule("IntrBkSttlmAmt", _check_payment_ids),
+    "BankPayment": _make_payment_rule("IntrBkSttlmAmt", _check_payment_ids),
+    "ReturnedPayment": _make_payment_rule("RtrdIntrBkSttlmAmt", _check_original_ids),
     "CustomerTransfer": _make_single_payment_rule("TtlIntrBkSttlmAmt"),
     "BankTransfer": _make_single_payment_rule("TtlIntrBkSttlmAmt"),
     "Return": _make_single_payment_rule("TtlRtrdIntrBkSttlmAmt"),
     "Order": _check_order,
     "Batch": _check_batch,
     "Initiation": _check_initiation,
-    "PaymentStatus": _check_status_uetr,
+    "PaymentStatus": _check_status_ids,
     "StatusReport": _check_status_report,
-    "AskedPayment": _check_original_uetr,
+    "AskedPayment": _check_requested_ids,
     "StatusRequest": _make_payment_list_rule("TxInf"),
-    "RecalledPayment": _check_original_uetr,
+    "RecalledPayment": _check_original_ids,
     "Recalled": _make_payment_list_rule("TxInf"),
     "Recall": _check_recall,
-    "ResolvedPayment": _check_original_uetr,
+    "ResolvedPayment": _check_original_ids,
     "Cancellation": _make_payment_list_rule("TxInfAndSts"),
     "Resolution": _make_payment_list_rule("CxlDtls"),
 }

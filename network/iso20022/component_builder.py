@@ -2,7 +2,7 @@
 
 from datetime import date
 from itertools import takewhile
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from tallystick.network.iso20022 import values
 from tallystick.network.iso20022.canonical_form import CanonicalWriter
@@ -11,6 +11,9 @@ from tallystick.network.iso20022.xml_element import Amount, Element
 from tallystick.network.wire.errors import require_present
 
 _T = TypeVar("_T")
+
+ORIGINAL_AGENT_PATHS: Final = ("OrgnlTxRef/DbtrAgt", "OrgnlTxRef/Dbtr/Agt")
+"""Where a reference to a payment names its debtor agent. A pacs.009 may have only a debtor."""
 
 
 def require(value: _T | None) -> _T:
@@ -175,4 +178,5 @@ def build_original_reference(element: Element, message: Element) -> values.Origi
         find_amount(element, "OrgnlIntrBkSttlmAmt")
         or find_amount(element, "OrgnlTxRef/IntrBkSttlmAmt"),
         find_date(element, "OrgnlIntrBkSttlmDt") or find_date(element, "OrgnlTxRef/IntrBkSttlmDt"),
+        build_agent(next(filter(None, map(element.find, ORIGINAL_AGENT_PATHS)), None)),
     )

@@ -319,6 +319,7 @@ def build_recall_resolution(
                 text_element("OrgnlUETR", original.ids.uetr, 36),
                 text_element("TxCxlSts", RECALL_STATUS[status]),
                 _build_reason("CxlStsRsnInf", responder, reason, text),
+                parent_element("OrgnlTxRef", agent_element("DbtrAgt", original.debtor_agent)),
             ),
         ),
     )

@@ -146,10 +146,13 @@ def _build_payment_status(payment: Element, message: Element) -> values.PaymentS
 
 
 def _build_requested_payment(payment: Element, message: Element) -> values.AskedPayment:
+    original = build_original_reference(payment, message)
+    instructing = find_payment_agent(payment, message, "InstgAgt")
+    has_agent = original.debtor_agent or original.ids.uetr
     return values.AskedPayment(
         payment.find_text("StsReqId"),
-        build_original_reference(payment, message),
-        find_payment_agent(payment, message, "InstgAgt"),
+        original if has_agent else replace(original, debtor_agent=instructing),
+        instructing,
         find_payment_agent(payment, message, "InstdAgt"),
     )
 

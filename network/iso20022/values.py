@@ -103,6 +103,7 @@ class Original:
     ids: PaymentIds
     amount: Amount | None
     settlement_date: date | None
+    debtor_agent: Agent | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -77,6 +77,7 @@ from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
@@ -377,6 +378,7 @@ def _build_ledger_components(
         CustomerRestrictions(wallet, books, reporter.bank),
         customers,
         approvals,
+        TransactionClaims(wallet, duplicate_check, refusals, books.database, vault),
     )
 
 

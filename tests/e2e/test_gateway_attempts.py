@@ -1,4 +1,4 @@
-"""Value dates under a calendar, and later attempts of a payment that has missed its date."""
+"""Value dates under a calendar, later attempts after a missed date, and payments without a UETR."""
 
 import asyncio
 import itertools
@@ -19,16 +19,28 @@ from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
+from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.payment.payment_lookup import (
     find_outcome_for_used_id,
     find_settled_payments,
 )
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.payment.transaction_claims import TransactionClaims
+from tallystick.services.iso.reports.message_source import GatewayMessages
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.message_index import MessageIndexer
+from tallystick.services.iso.store.store_ownership import owner
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import RefundTooLarge
-from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway, write_token_file
-from tests.unit.network.iso20022.samples import DAY
+from tests.e2e.gateway import (
+    build_message,
+    execute_sql,
+    fetch_payee_balance,
+    run_gateway,
+    write_token_file,
+)
+from tests.unit.network.iso20022.samples import DAY, UETR, to_sepa
 
 CUSTOMER, BANK, RETURN = "pacs.008.001.08", "pacs.009.001.08", "pacs.004.001.09"
 RECALL, STATUS = "camt.056.001.08", "pacs.028.001.03"
@@ -360,3 +372,161 @@ async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(
     async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
         assert await hub.answers(payment_on(uetr, 2)) == ["PDNG"]
+
+
+@pytest.fixture
+def txid() -> str:
+    return f"T-{uuid.uuid4().hex[:20]}"
+
+
+def sepa_payment(txid: str, uetr: str | None = None, offset: int = 0) -> str:
+    return to_sepa(payment_on(UETR, offset), txid, uetr).replace("M-1", uuid.uuid4().hex)
+
+
+def sepa_about(name: str, txid: str, uetr: str | None = None) -> str:
+    return to_sepa(about(UETR, name), txid, uetr)
+
+
+async def postpone_routing(_, messages):
+    return [Verdict(PENDING)] * len(messages)
+
+
+@pytest.mark.parametrize("adds_uetr", [True, False])
+async def test_resend_that_adds_or_drops_uetr_is_paid_once(
+    net, new_gateway_dir, txid, uetr, adds_uetr
+):
+    first, second = (None, uetr) if adds_uetr else (uetr, None)
+    before, gateway_dir = await fetch_payee_balance(net), new_gateway_dir()
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(sepa_payment(txid, first)) == ["ACSC"]
+        assert f"<OrgnlTxId>{txid}<" in hub.responses[0]
+        assert ("<OrgnlUETR>" in hub.responses[0]) is not adds_uetr
+    for folder in (gateway_dir, new_gateway_dir()):
+        async with run_gateway(folder) as hub:
+            assert await hub.answers(sepa_about(STATUS, txid, uetr)) == ["ACSC"]
+            # Neither form of the recall may cancel the resend in place of the settled payment.
+            recalls = sepa_about(RECALL, txid), about(uetr, RECALL)
+            statuses = await hub.answers(sepa_payment(txid, second), *recalls)
+            assert statuses == ["ACSC", "RJCR NARR", "RJCR NARR"]
+            assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
+            status = await hub.answers(sepa_about(STATUS, txid))
+            assert status == ["ACSC" if adds_uetr else "PDNG"]
+            assert adds_uetr or uetr in "".join(re.findall("<AddtlInf>(.*?)<", hub.responses[0]))
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_reused_transaction_id_is_rejected_after_any_restore(
+    net, new_gateway_dir, txid, uetr
+):
+    before, gateway_dir = await fetch_payee_balance(net), new_gateway_dir()
+    other_creditor = sepa_payment(txid).replace("Boulangerie", "Boucherie")
+    with_uetr = sepa_payment(txid, uetr).replace("Boulangerie", "Boucherie")
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(sepa_payment(txid)) == ["ACSC"]
+        vault = hub.gateway.worker._parts.vault
+        bank = (await hub.database.read(owner)).bank
+        assert len(await hub.database.read(GatewayMessages().search, vault, bank, txid)) == 1
+    for folder in (gateway_dir, new_gateway_dir()):
+        async with run_gateway(folder) as hub:
+            assert await hub.answers(other_creditor, with_uetr) == ["RJCT AM05"] * 2
+            assert await hub.answers(sepa_about(STATUS, txid)) == ["ACSC"]
+            assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
+    for offset, status in ((1, "RJCT AM05"), (0, "ACSC")):
+        async with run_gateway(new_gateway_dir()) as hub:
+            assert await hub.answers(sepa_payment(txid, offset=offset)) == [status]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_payments_with_their_own_uetrs_may_share_a_transaction_id(net, new_gateway_dir, txid):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        rejected = sepa_payment(txid, str(uuid.uuid4()), -1)
+        assert await hub.answers(rejected) == ["RJCT TM01"]
+        assert await hub.answers(sepa_payment(txid, str(uuid.uuid4()))) == ["ACSC"]
+        assert await hub.answers(sepa_payment(txid, None, -1)) == ["RJCT AM05"]
+        assert await hub.answers(sepa_about(RECALL, txid)) == ["RJCR NARR"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_both_forms_at_two_gateways_at_once_are_paid_once(
+    net, new_gateway_dir, txid, uetr, monkeypatch
+):
+    submit_markers, barrier = RefusalRecorder._submit_markers, asyncio.Barrier(2)
+
+    async def submit_together(self, notes, *args):
+        if notes:  # both gateways have found the TxId unclaimed
+            await barrier.wait()
+        return await submit_markers(self, notes, *args)
+
+    async def pay(hub, text):
+        statuses = await hub.answers(text)
+        while "ACSC" not in statuses:
+            statuses += await hub.process_messages()
+        return statuses
+
+    monkeypatch.setattr(RefusalRecorder, "_submit_markers", submit_together)
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as one, run_gateway(new_gateway_dir()) as other:
+        async with asyncio.timeout(120):
+            results = await asyncio.gather(
+                pay(one, sepa_payment(txid)), pay(other, sepa_payment(txid, uetr))
+            )
+    assert all(statuses in (["ACSC"], ["PDNG", "ACSC"]) for statuses in results)
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_payment_of_earlier_release_is_not_paid_again_without_uetr(
+    net, new_gateway_dir, txid, uetr, monkeypatch
+):
+    async def claim_nothing(self, payments):
+        return {}
+
+    before, gateway_dir = await fetch_payee_balance(net), new_gateway_dir()
+    with monkeypatch.context() as patch:
+        patch.setattr(TransactionClaims, "claim", claim_nothing)
+        async with run_gateway(gateway_dir) as hub:
+            assert await hub.answers(sepa_payment(txid, uetr)) == ["ACSC"]
+    execute_sql(gateway_dir, "UPDATE iso_messages SET transaction_token = NULL")
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(sepa_payment(txid)) == ["PDNG"]
+        await MessageIndexer(hub.database, hub.gateway.worker._parts.vault).index_missing()
+        assert await hub.process_messages() == ["ACSC"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_recalled_payment_is_not_paid_when_resent_with_uetr(net, new_gateway_dir, txid, uetr):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        statuses = await hub.answers(sepa_payment(txid), sepa_about(RECALL, txid))
+        assert statuses == ["CNCL", "RJCT DS02"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["RJCT AM05"]
+    assert await fetch_payee_balance(net) == before
+
+
+async def test_resend_waits_for_an_original_that_was_lost_after_its_claim(
+    net, new_gateway_dir, txid, uetr, monkeypatch
+):
+    before = await fetch_payee_balance(net)
+    with monkeypatch.context() as patch:
+        patch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
+        async with run_gateway(new_gateway_dir()) as hub:
+            assert await hub.answers(sepa_payment(txid)) == ["PDNG"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["PDNG"]
+        assert await hub.answers(sepa_payment(txid)) == ["ACSC"]
+        assert await hub.process_messages() == ["ACSC"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_later_attempt_without_uetr_settles_once(net, new_gateway_dir, txid, uetr):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid, offset=-1)) == ["RJCT TM01"]
+        assert await hub.answers(sepa_payment(txid)) == ["ACSC"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid), sepa_payment(txid, uetr)) == [
+            "ACSC",
+            "RJCT AM05",
+        ]
+    assert await fetch_payee_balance(net) == before + 1_00

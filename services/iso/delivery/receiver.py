@@ -51,10 +51,14 @@ from tallystick.services.iso.interbank.message_validation import (
     validate_announced_payment,
     validate_notice,
 )
+from tallystick.services.iso.messages.message_ids import get_uetr
+from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate, InboundMessage
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.message_index import find_payments_with_uetr
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.personal_data.vault import Vault
 
@@ -65,6 +69,11 @@ CONCURRENT_READS_MAX: Final = 32
 READ_TIMEOUT_S: Final = 15.0
 """Timeout for reading one envelope."""
 TOO_LARGE: Final = f"the envelope exceeds the limit of {bounds.ENVELOPE_BYTES_MAX} bytes"
+NOT_INDEXED: Final = "the gateway is still indexing its stored messages; retry later"
+REPEATED_TRANSACTION: Final = (
+    "The payee's bank has received this TxId with a UETR. Do not pay again. Request the status of "
+    "that UETR with a pacs.028."
+)
 BACKLOG_FULL: Final = (
     "too many messages from the sending bank are still waiting for their payments; retry later"
 )
@@ -153,6 +162,9 @@ class EnvelopeReceiver:
         payments = [(item, parsed) for item, parsed in valid if isinstance(item, AnnouncedPayment)]
         rejections |= await self._books.run_query(
             find_account_mismatches, sender.bank, own_descriptor.bank, payments, self._directory
+        )
+        rejections |= await self._books.database.read(
+            _reject_repeated_transactions, self._vault, sender.bank, payments
         )
         notices = [item for item, _ in valid if isinstance(item, Notice)]
         rejections |= await self._books.database.read(
@@ -322,6 +334,30 @@ def _insert_messages(
     add_customer_payments(connection, [row for row in customers if row.id not in earlier_ids])
     interbank_store.extend_deadlines(connection, [row for row in rows if row.key in earlier_rows])
     return {row.key: row for row in rows} | earlier_rows
+
+
+def _reject_repeated_transactions(
+    connection: Connection,
+    vault: Vault,
+    sender: int,
+    payments: Sequence[tuple[AnnouncedPayment, Message]],
+) -> dict[bytes, RejectedMessage]:
+    """Reject payments without a UETR whose `TxId` the same bank has sent with one.
+
+    The payer's gateway cannot detect them if an earlier release paid and its store was then lost.
+    """
+    stored = find_payments_with_uetr(connection, vault, PASSED, [item[1] for item in payments])
+    used_uetrs = {
+        derive_transaction_uetr(message.content)
+        for key, message in (stored or {}).items()
+        if interbank_store.decode_key(key).bank == sender
+    }
+    reason = ("", NOT_INDEXED) if stored is None else ("AM05", REPEATED_TRANSACTION)
+    return {
+        item.payment: build_rejection(item.payment, *reason)
+        for item, message in payments
+        if lacks_uetr(message) and (stored is None or get_uetr(message) in used_uetrs)
+    }
 
 
 def _reject_unsettled_notices(

@@ -29,9 +29,14 @@ from tallystick.services.iso.messages.message_ids import (
     is_payment_message,
 )
 from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, SETTLED, Verdict
+from tallystick.services.iso.messages.transaction_ids import (
+    derive_transaction_uetr,
+    get_ledger_uetr,
+)
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
+from tallystick.services.iso.payment.transaction_claims import REUSED_TRANSACTION_ID, build_claim
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.iso.store.tables import State
@@ -57,11 +62,13 @@ class FoundPayment(NamedTuple):
     """The payment's id on the ledger."""
     verdict: Verdict
     row: message_store.MessageRow | None
+    recall_status: str = ""
+    """The response to a recall, if the payment is not identified and must not be cancelled."""
 
 
 @dataclass(frozen=True, slots=True)
 class PaymentFinder:
-    """Looks up payments by UETR, in the gateway's database and on the ledger."""
+    """Looks up payments by UETR or `TxId`, in the gateway's database and on the ledger."""
 
     database: Database
     vault: Vault
@@ -72,10 +79,44 @@ class PaymentFinder:
     async def find(self, original: Original) -> FoundPayment | None:
         """Return the latest attempt of the payment that a message refers to.
 
+        The claim on a `TxId` decides which payment that is. A stored message makes its claim first,
+        so that a recall never cancels a copy in place of its original.
+        """
+        uetr, derived_uetr = get_ledger_uetr(original), derive_transaction_uetr(original)
+        payment = await self._find_by_uetr(original, uetr)
+        claims, own, claim = self.processor.transaction_claims, None, None
+        if payment and payment.row:
+            (message,) = await self.decrypt_messages([payment.row])
+            if message is None or payment.row.signed:
+                return payment
+            own, derived_uetr = build_claim(message), derive_transaction_uetr(message.content)
+            claim = (await claims.claim([(payment.row, message)])).get(payment.row.number)
+        elif derived_uetr and not (payment and payment.verdict.is_final):
+            claim = await claims.find_claim(derived_uetr)
+        if isinstance(claim, Verdict):
+            return FoundPayment(b"", _OUTCOME_UNKNOWN, None, "PDCR")
+        if claim is None or claim == own or derived_uetr not in (uetr, claim.uetr):
+            return payment
+        if claim.uetr != derived_uetr:  # later payments with other UETRs may share the TxId
+            text = f"This TxId was first used with the UETR {claim.uetr}. Give the payment's UETR."
+            return FoundPayment(b"", Verdict(PENDING, None, text), None, "RJCR")
+        if uetr != claim.uetr:
+            if own and own.content_hash != claim.content_hash:
+                return FoundPayment(b"", REUSED_TRANSACTION_ID, None, "RJCR")
+            return await self._find_by_uetr(original, claim.uetr)
+        if payment and own:  # after a restore, a different message may have the payment's key
+            used = await self.duplicate_check.find_earlier_transactions([payment.key])
+            if payment.key in used:
+                return FoundPayment(payment.key, used[payment.key].verdict, None)
+        return payment
+
+    async def _find_by_uetr(self, original: Original, uetr: str) -> FoundPayment | None:
+        """Return the latest attempt of the payment with this UETR.
+
         A missed value date is reported only if no later attempt is known to be on its way, because
         the sender may pay again with another UETR.
         """
-        payment = await self._select_payment(original)
+        payment = await self._select_payment(original, uetr)
         if payment is None or not payment.verdict.has_missed_date:
             return payment
         if await self._has_unassigned_message(derive_attempt_id(payment.key, 1)):
@@ -88,7 +129,7 @@ class PaymentFinder:
             elif missed_date < original.settlement_date:
                 payment = payment._replace(verdict=_DATE_NOT_RECEIVED)
         # A message may have been assigned to the next attempt in the meantime.
-        latest = await self._select_payment(original)
+        latest = await self._select_payment(original, uetr)
         return payment if latest is None or latest.key == payment.key else latest
 
     async def current_status(self, row: message_store.MessageRow) -> Verdict:
@@ -111,14 +152,13 @@ class PaymentFinder:
         pairs = [(row.people, row.sealed) for row in rows]
         return await asyncio.to_thread(decrypt_messages, self.vault, pairs)
 
-    async def _select_payment(self, original: Original) -> FoundPayment | None:
+    async def _select_payment(self, original: Original, uetr: str) -> FoundPayment | None:
         """Select one of the payments with a UETR.
 
         A customer payment, its cover and its return share a UETR, so the original message name
         selects one. If there is no name, or the named payment is settled by a cover, a payment that
         was not rejected is preferred.
         """
-        uetr = original.ids.uetr or ""
         name = (original.message_name or "")[:8]
         payments = await self._find_latest_attempts(uetr)
         named_id = derive_payment_id(name, uetr)

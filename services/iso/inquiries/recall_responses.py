@@ -21,6 +21,7 @@ from tallystick.network.wire.errors import require_present
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.sender import OutboundNotice
+from tallystick.services.iso.messages.transaction_ids import list_uetrs
 from tallystick.services.iso.payment.payment_lookup import find_settled_by_uetr
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_tables import PASSED
@@ -49,10 +50,11 @@ def build_response_notices(
     banks: set[int] = set()
     notices = {}
     for payment in resolution.payments:
-        uetr = payment.original.ids.uetr or ""
-        received = _find_first_received(snapshot, own_bank, uetr)
-        if received is None:
-            return f"No payment with the UETR {uetr} was received from another bank."
+        ids, uetrs = payment.original.ids, list_uetrs(payment.original)
+        matches = (_find_first_received(snapshot, own_bank, uetr) for uetr in uetrs)
+        if (received := next(filter(None, matches), None)) is None:
+            name = f"UETR {ids.uetr}" if ids.uetr else f"TxId {ids.transaction} and no UETR"
+            return f"No payment with the {name} was received from another bank."
         bank, id_ = received
         banks.add(bank)
         notices[id_] = OutboundNotice(_notice_id_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
@@ -112,7 +114,8 @@ def format_refusal_text(reason: Reason) -> str:
 
 def _is_response_to_recall(response: ResolvedPayment, recalled: RecalledPayment) -> bool:
     case_ids = {case.case_id for case in (response.case, recalled.case) if case is not None}
-    return response.original.ids.uetr == recalled.original.ids.uetr and len(case_ids) < 2
+    shared_uetrs = {*list_uetrs(response.original)} & {*list_uetrs(recalled.original)}
+    return bool(shared_uetrs) and len(case_ids) < 2
 
 
 def _read_responses(connection: Connection, bank: int, payment: bytes) -> list[interbank_store.Row]:

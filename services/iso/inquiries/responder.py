@@ -32,8 +32,13 @@ from tallystick.network.iso20022.values import (
     ReportRequest,
     StatusRequest,
 )
-from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_id
-from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
+from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_id, parse_uetr_id
+from tallystick.network.wire.errors import (
+    OperationalError,
+    Refused,
+    fail_invariant,
+    require_present,
+)
 from tallystick.network.wire.money import format_amount
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNotice
@@ -67,7 +72,7 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.personal_data.vault import Vault
 
 UNKNOWN_UETR_TEXT: Final = (
-    "No payment with this UETR has been received. It is safe to resend it: it is paid at most once."
+    "No payment with this id has been received. It is safe to resend it: it is paid at most once."
 )
 _STATUS_REQUEST: Final = (
     '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.028.001.03"><FIToFIPmtStsReq><GrpHdr>'
@@ -288,7 +293,9 @@ class InquiryHandler:
         original = recalled.original
         payment = await self.finder.find(original)
         if payment is None:
-            return Resolution("RJCR", "NOOR", "No payment with this UETR has been received.")
+            return Resolution("RJCR", "NOOR", "No payment with this id has been received.")
+        if status := payment.recall_status:
+            return Resolution(status, "NARR" if status == DECLINED else None, payment.verdict.text)
         key, verdict = await self._cancel_recalled_payments(payment, original)
         if not verdict.is_final:
             return Resolution("PDCR", None, "The outcome of the payment is not known yet.")
@@ -308,9 +315,9 @@ class InquiryHandler:
         database may know only one of them. The result is a rejection only if none of the ids can
         settle any more.
         """
-        uetr = original.ids.uetr or ""
         name = (original.message_name or "")[:8]
-        key, verdict, row = payment
+        key, verdict, row, _ = payment
+        uetr = _extract_uetr(key)
         if verdict.status == SETTLED or verdict.reason == DUPLICATE_UETR:
             return key, verdict
         cover_id = derive_payment_id("pacs.009", uetr)
@@ -369,7 +376,7 @@ class InquiryHandler:
         declined.
         """
         books = self.reporter.books
-        uetr = recalled.original.ids.uetr or ""
+        uetr = _extract_uetr(key)
         payments = await books.run_query(find_settled_payments, [key], self.account)
         bank = payments[0].payee_bank if payments else None
         returns = await books.run_query(find_settled_by_uetr, uetr, "pacs.004") if payments else []
@@ -442,6 +449,10 @@ class InquiryHandler:
             settled=settled,
             entry=entry,
         )
+
+
+def _extract_uetr(key: bytes) -> str:
+    return require_present(parse_uetr_id(key), "a payment's key is not a ledger id").uetr
 
 
 def _received_at(row: message_store.MessageRow) -> datetime:

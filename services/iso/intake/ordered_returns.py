@@ -126,6 +126,9 @@ def build_return(
     payment = original.content
     if not isinstance(payment, CustomerTransfer | BankTransfer):
         return None
+    agent = payment.debtor_agent
+    if isinstance(payment, BankTransfer):
+        agent = agent or payment.debtor
     currency = payment.amount.currency
     amount = format_amount(payment.amount.minor, asset_decimals(currency))
     header = parent_element(
@@ -145,6 +148,7 @@ def build_return(
         ),
         text_element("OrgnlInstrId", payment.ids.instruction),
         text_element("OrgnlEndToEndId", payment.ids.end_to_end),
+        text_element("OrgnlTxId", payment.ids.transaction),
         text_element("OrgnlUETR", payment.ids.uetr, 36),
         f'<OrgnlIntrBkSttlmAmt Ccy="{currency}">{amount}</OrgnlIntrBkSttlmAmt>',
         f'<RtrdIntrBkSttlmAmt Ccy="{currency}">{amount}</RtrdIntrBkSttlmAmt>',
@@ -152,6 +156,7 @@ def build_return(
         agent_element("InstgAgt", writer.agent),
         agent_element("InstdAgt", payment.instructing),
         parent_element("RtrRsnInf", parent_element("Rsn", text_element("Cd", REASON))),
+        "" if payment.ids.uetr else parent_element("OrgnlTxRef", agent_element("DbtrAgt", agent)),
     )
     return document_element(MESSAGE_NAME, parent_element("PmtRtr", header, transaction)).encode()
 

@@ -28,6 +28,7 @@ from tallystick.network.iso20022.values import (
     StatusRequest,
     Underlying,
 )
+from tallystick.services.iso.messages.transaction_ids import list_uetrs
 from tallystick.services.personal_data.identifiers import (
     ANYBODY,
     account_number_identifier,
@@ -93,7 +94,7 @@ def referenced_uetrs(content: Content) -> list[str]:
             originals = [payment.original for payment in content.payments]
         case _:
             return []
-    return [original.ids.uetr for original in originals if original.ids.uetr]
+    return [uetr for original in originals for uetr in list_uetrs(original)]
 
 
 def bank_identifier(agent: Agent | None) -> str:

@@ -28,6 +28,7 @@ from tallystick.network.iso20022.versions import BASE_VERSIONS
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import fail_invariant
+from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
 
 PAYMENT_CONTENT_TYPES: Final = {
     "pacs.008.001.08": CustomerTransfer,
@@ -148,12 +149,15 @@ def deduplication_hash(message: Message) -> bytes:
 
 
 def get_uetr(message: Message) -> str | None:
-    """Return the UETR of the payment that a message instructs, or None if there is none."""
+    """Return the UETR of the payment that a message instructs, or None if there is none.
+
+    That of an interbank payment may be derived from its `TxId` (`transaction_ids`).
+    """
     match message.content:
-        case CustomerTransfer(ids=ids) | BankTransfer(ids=ids):
-            return ids.uetr
+        case (CustomerTransfer() | BankTransfer()) as payment:
+            return get_ledger_uetr(payment)
         case Return(original=original):
-            return original.ids.uetr
+            return get_ledger_uetr(original)
         case Initiation(batches=batches) if message.order:
             return batches[0].orders[0].ids.uetr
     return None

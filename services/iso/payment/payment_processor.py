@@ -66,6 +66,7 @@ from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.value_dates import ValueDates
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.store import message_store
@@ -95,6 +96,7 @@ class Ledger:
     restrictions: CustomerRestrictions
     customers: CustomerCheck
     approvals: PaymentApprovals
+    transactions: TransactionClaims
 
 
 class PaymentProcessor:
@@ -168,6 +170,10 @@ class PaymentProcessor:
     async def _advance_payments(
         self, payments: Sequence[PaymentWithRow], approvals: Mapping[bytes, StoredApproval]
     ) -> AsyncGenerator[StatusesByMessage, None]:
+        never_signed = [(row, message) for row, message in payments if row.signed is None]
+        if stopped := await self._ledger.transactions.find_stopped(never_signed):
+            yield stopped
+            payments = [payment for payment in payments if payment[0].number not in stopped]
         # Deadlines count from before the lookup, so the ledger still reserves any id used since.
         lookup_ms = self._wallet.now_ms()
         used = await self._statuses.find_earlier_transactions(payments)
@@ -217,6 +223,10 @@ class PaymentProcessor:
             task.result()
         finally:
             task.cancel()
+
+    @property
+    def transaction_claims(self) -> TransactionClaims:
+        return self._ledger.transactions
 
     async def status(self, payment: PaymentWithRow) -> Verdict | None:
         """Return a payment's status, or None if its id is unused and it awaits no approval."""

@@ -31,6 +31,7 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
     gateway_rejection_status,
 )
+from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
 from tallystick.services.iso.payment.payment_lookup import find_settled_by_uetr
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.screening.delivery_gate import is_return_allowed
@@ -140,7 +141,7 @@ class DirectoryRouter:
         Any bank can pay with a UETR that it has seen. The payment from the `instructed` bank is
         used, or the first one if the instructed agent is not in the directory.
         """
-        uetr = returned.original.ids.uetr or ""
+        uetr = get_ledger_uetr(returned.original)
         # A return that was received is not returned again.
         payments = find_settled_by_uetr(snapshot, uetr, "pacs.008", "pacs.009")
         received = [
@@ -158,7 +159,9 @@ class DirectoryRouter:
             )
         if bank is None:
             return gateway_rejection_status(
-                NOT_RECEIVED, "This bank has not received a payment with this UETR."
+                NOT_RECEIVED,
+                "This bank has not received a payment with this UETR or, without one, this TxId. "
+                "Give OrgnlUETR if, and only if, the payment had a UETR.",
             )
         if instructed not in (None, bank):
             return gateway_rejection_status(

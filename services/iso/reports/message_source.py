@@ -27,6 +27,7 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import decode_key
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.search_tokens import (
+    SearchTokens,
     compute_text_tokens,
     end_to_end_id,
     remittance_reference,
@@ -77,7 +78,7 @@ class GatewayMessages:
     def search(
         self, connection: Connection, vault: Vault, bank: int, text: str
     ) -> Collection[MessageMatch]:
-        """Return the messages whose end-to-end id or reference is `text`."""
+        """Return the messages whose end-to-end id, reference or `TxId` is `text`."""
         gateway = owner(connection)
         if gateway is None or gateway.bank != bank:
             return ()
@@ -97,7 +98,7 @@ class GatewayMessages:
 
 
 def _search_token_condition(table: Table, tokens: tuple[bytes, ...]) -> ColumnElement[bool]:
-    return or_(table.c.end_to_end_token.in_(tokens), table.c.reference_token.in_(tokens))
+    return or_(*(table.c[name].in_(tokens) for name in SearchTokens._fields))
 
 
 def _read_rejected_messages(

@@ -291,9 +291,10 @@ def _build_ledger_details(
 
 
 def _fill_missing_details(from_message: Details, from_ledger: Details) -> Details:
-    """Fill in missing accounts and banks in a message's payment details, using data from the
-    ledger.
-    """
+    """Fill in the accounts, banks and derived UETR that a message lacks, from the ledger."""
+    if from_message.ids.transaction and not from_message.ids.uetr:  # as in an unapplied credit
+        ids = replace(from_message.ids, uetr=from_ledger.ids.uetr)
+        from_message = replace(from_message, ids=ids)
     names = ("debtor_account", "debtor_agent", "creditor_account", "creditor_agent")
     return replace(
         from_message,

@@ -1,23 +1,29 @@
 """Writes the search tokens of messages that are already stored: those of earlier releases, and all
-of them after the token secret has been replaced.
+of them after the token secret has been replaced. Finds stored payments by `TxId`.
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 import structlog
 from sqlalchemy import ColumnElement, Connection, Table, bindparam, select, true, update
 
+from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.db.connections import Database
+from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_tables import PASSED
-from tallystick.services.iso.store.search_tokens import SearchTokens, compute_search_tokens
+from tallystick.services.iso.store.search_tokens import (
+    SearchTokens,
+    compute_search_tokens,
+    compute_text_tokens,
+)
 from tallystick.services.iso.store.stored_messages import decrypt_messages
-from tallystick.services.iso.store.tables import MESSAGES
+from tallystick.services.iso.store.tables import MESSAGES, State
 from tallystick.services.personal_data.record_kinds import SAMPLE_SIZE, After
 from tallystick.services.personal_data.vault import Vault
 
@@ -49,7 +55,7 @@ class MessageIndexer:
     async def index_missing(self) -> None:
         """Index every message that has no tokens. Each batch is committed separately."""
         for table in _TABLES:
-            is_unindexed = table.c.end_to_end_token.is_(None)
+            is_unindexed = table.c.transaction_token.is_(None)
             while await self.database.read(_has_rows, table, is_unindexed):
                 await self.database.write(_index_batch, self.vault, table, is_unindexed)
 
@@ -79,6 +85,30 @@ def has_stale_tokens(connection: Connection, vault: Vault) -> bool:
     return False
 
 
+def find_payments_with_uetr(
+    connection: Connection, vault: Vault, table: Table, messages: Iterable[Message]
+) -> dict[bytes, Message] | None:
+    """Return, by key, the stored payments that have a UETR, and the message type, debtor agent and
+    `TxId` of one of these messages that has none. Return None until all rows are indexed.
+    """
+    payments = [message for message in messages if lacks_uetr(message)]
+    if not payments:
+        return {}
+    if _has_rows(connection, table, table.c.transaction_token.is_(None)):
+        return None
+    texts = {extract_details(payment).ids.transaction or "" for payment in payments}
+    tokens = [token for text in texts for token in compute_text_tokens(vault, text)]
+    condition = table.c.transaction_token.in_(tokens)
+    if table is MESSAGES:
+        condition &= table.c.state != int(State.CHECKED)
+    uetrs = {derive_transaction_uetr(payment.content) for payment in payments}
+    return {
+        key: message
+        for key, message in _read_messages(connection, vault, table, condition).items()
+        if message and not lacks_uetr(message) and derive_transaction_uetr(message.content) in uetrs
+    }
+
+
 def _has_rows(connection: Connection, table: Table, condition: ColumnElement[bool]) -> bool:
     return (
         connection.scalar(select(true()).select_from(table).where(condition).limit(1)) is not None
@@ -105,14 +135,20 @@ def _index_batch(
 def _compute_tokens(
     connection: Connection, vault: Vault, table: Table, keys: list[bytes]
 ) -> Mapping[bytes, SearchTokens]:
-    rows = connection.execute(select(table).where(table.c.key.in_(keys))).all()
-    messages: Mapping[bytes, Message | None]
+    messages = _read_messages(connection, vault, table, table.c.key.in_(keys))
+    return {key: compute_search_tokens(vault, message) for key, message in messages.items()}
+
+
+def _read_messages(
+    connection: Connection, vault: Vault, table: Table, condition: ColumnElement[bool]
+) -> Mapping[bytes, Message | None]:
+    """Return messages by key, with None for those that are erased or are never indexed."""
+    rows = connection.execute(select(table).where(condition)).all()
     if table is MESSAGES:
         decrypted = decrypt_messages(vault, [(row.people, row.sealed) for row in rows])
-        messages = {row.key: message for row, message in zip(rows, decrypted, strict=True)}
-    else:
-        interbank_rows = map(interbank_store.decode_row, rows)
-        received = [row for row in interbank_rows if row.key.side is interbank_store.Side.GOT]
-        payments = zip(received, interbank_store.decrypt_payments(vault, received), strict=True)
-        messages = {row.key.raw: payment[1] for row, payment in payments if payment is not None}
-    return {row.key: compute_search_tokens(vault, messages.get(row.key)) for row in rows}
+        return {row.key: message for row, message in zip(rows, decrypted, strict=True)}
+    interbank_rows = map(interbank_store.decode_row, rows)
+    received = [row for row in interbank_rows if row.key.side is interbank_store.Side.GOT]
+    payments = zip(received, interbank_store.decrypt_payments(vault, received), strict=True)
+    messages = {row.key.raw: payment[1] for row, payment in payments if payment is not None}
+    return {row.key: messages.get(row.key) for row in rows}

@@ -25,9 +25,10 @@ class SearchTokens(NamedTuple):
 
     end_to_end_token: bytes | None = None
     reference_token: bytes | None = None
+    transaction_token: bytes | None = None
 
 
-NO_TOKENS: Final = SearchTokens(b"", b"")
+NO_TOKENS: Final = SearchTokens(b"", b"", b"")
 
 
 def token_columns() -> list[Column[bytes]]:
@@ -40,7 +41,7 @@ def compute_search_tokens(vault: Vault, message: Message | None) -> SearchTokens
     if message is None or not is_payment_message(message):
         return NO_TOKENS
     details = extract_details(message)
-    texts = end_to_end_id(details), remittance_reference(details)
+    texts = end_to_end_id(details), remittance_reference(details), details.ids.transaction
     return SearchTokens(*(compute_text_tokens(vault, text)[0] if text else b"" for text in texts))
 
 

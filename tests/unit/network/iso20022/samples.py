@@ -113,3 +113,15 @@ def parse_single_message(text: str | bytes) -> Message:
 def validation_errors(text: str | bytes) -> list[str]:
     """Return the validation errors of the file's only message."""
     return [str(error) for error in parse_single_message(text).faults]
+
+
+def to_sepa(text: str, transaction_id: str, uetr: str | None = None) -> str:
+    """Give a sample message a `TxId`, and replace or remove its UETR."""
+    for prefix in ("", "Orgnl"):
+        ids = f"<{prefix}TxId>{transaction_id}</{prefix}TxId>"
+        ids += f"<{prefix}UETR>{uetr}</{prefix}UETR>" if uetr else ""
+        text = text.replace(f"<{prefix}UETR>{UETR}</{prefix}UETR>", ids)
+    reference = f"<OrgnlTxRef>{agent_xml('DbtrAgt', 'BANKDEFFXXX')}</OrgnlTxRef>"
+    for end in ("</TxInf>", "</TxInfAndSts>"):
+        text = text.replace(end, reference + end)
+    return text

@@ -3,6 +3,7 @@ published samples get the expected results.
 """
 
 import json
+from collections import Counter
 from dataclasses import fields, is_dataclass
 from functools import cache
 from importlib import import_module
@@ -288,6 +289,20 @@ def test_published_samples_give_expected_validation_results(published_dir: Path)
             assert message.faults, path
         checked_count += 1
     assert checked_count == 65
+
+
+def test_no_published_sample_is_refused_for_its_version(published_dir: Path) -> None:
+    results = Counter[str]()
+    for path in (published_dir / "messages").rglob("*.xml"):
+        faults = [fault for message in read([path.read_bytes()]) for fault in message.faults]
+        rules = " ".join(fault.rule for fault in faults)
+        if "is not a supported" in rules:
+            results["version" if "supported version" in rules else "message type"] += 1
+        elif faults:
+            results["schema" if any(fault.structural for fault in faults) else "rule"] += 1
+        else:
+            results["accepted"] += 1
+    assert results == {"accepted": 29, "message type": 23, "schema": 16, "rule": 21}
 
 
 @pytest.fixture(scope="module")

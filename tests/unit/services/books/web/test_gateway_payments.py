@@ -26,6 +26,7 @@ from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_index import MessageIndexer, has_stale_tokens
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
+from tallystick.services.iso.store.search_tokens import SearchTokens
 from tallystick.services.iso.store.tables import MESSAGES
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
@@ -263,7 +264,7 @@ def test_messages_of_an_earlier_release_are_indexed(ledger, tmp_path, url):
     with serve_gateway_books(tmp_path, ledger, url) as harness:
         token = harness.bank(ledger.alder)
         for table in (MESSAGES, PASSED):
-            clear_tokens = update(table).values(end_to_end_token=None, reference_token=None)
+            clear_tokens = update(table).values(SearchTokens()._asdict())
             harness.run(
                 harness.database.write(
                     lambda db, clear_tokens=clear_tokens: db.execute(clear_tokens).rowcount
