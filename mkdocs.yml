@@ -97,6 +97,7 @@ nav:
       - operations/found-a-network.md
       - operations/join-a-network.md
       - operations/run-a-bank.md
+      - operations/high-availability.md
       - operations/confidential-networks.md
       - operations/admit-and-suspend-banks.md
       - operations/validators.md

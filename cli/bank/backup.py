@@ -54,7 +54,15 @@ _COPIED: Final = (
     *("banks", "books", "fraud", "iso", "keys", "node", "profiles", "tokens"),
 )
 """What is copied from the bank's folder. Anything else may be a root key."""
-_SKIPPED: Final = ("*.sqlite", "*.sqlite[-.]*", "*.log", "*.pid", ".*", KEY_CACHE_FOLDER)
+_SKIPPED: Final = (
+    "*.sqlite",
+    "*.sqlite[-.]*",
+    "*.log",
+    "*.pid",
+    ".*",
+    "*.instance-*",
+    KEY_CACHE_FOLDER,
+)
 
 
 class BankBackup(msgspec.Struct, frozen=True):

@@ -15,6 +15,7 @@ import aiohttp
 import msgspec
 
 from tallystick.cli.bank.backup import check_last_backup
+from tallystick.cli.bank.instances import is_local
 from tallystick.cli.bank.layout import (
     FRAUD_TOKEN,
     GATEWAY_TOKEN,
@@ -34,8 +35,16 @@ from tallystick.cli.bank.ledger_checks import (
     fetch_ledger_state,
 )
 from tallystick.cli.bank.root_key_files import list_root_key_files
-from tallystick.cli.bank.services import BOOKS, GATEWAY, NODE, PROBE_TIMEOUT_S, list_services
-from tallystick.cli.bank.settings import SettingsFile, to_login
+from tallystick.cli.bank.services import (
+    BOOKS,
+    FRAUD,
+    GATEWAY,
+    NODE,
+    PROBE_TIMEOUT_S,
+    BankService,
+    list_services,
+)
+from tallystick.cli.bank.settings import SettingsFile, is_loopback, to_login
 from tallystick.cli.compliance.checks import check_bank
 from tallystick.cli.doctor.account_seeds import diagnose_seeds
 from tallystick.cli.doctor.clock import diagnose_clock
@@ -55,6 +64,7 @@ from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.server.process.credential_expiry import CredentialKind, read_expiry
 from tallystick.services.books.config import load_config as load_books
+from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.iso.commands import GatewayAdmin, open_gateway_admin
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.iso.delivery.local_identity import LocalGateway
@@ -71,9 +81,10 @@ _PAYMENTS: Final = (SEND, RECEIVE, SCREEN, APPROVE)
 _DEPENDENT_CAPABILITIES: Final[dict[str, tuple[str, ...]]] = {
     NODE: _PAYMENTS,
     BOOKS: _PAYMENTS,
+    FRAUD: (SEND, SCREEN),
     GATEWAY: (SEND, RECEIVE),
 }
-"""What fails without each service. The compliance checks cover the fraud service."""
+"""What fails without each service."""
 
 
 class BankChecks:
@@ -112,21 +123,41 @@ class BankChecks:
         return results
 
     def check_services(self) -> Iterator[Result]:
+        """Check every instance. A failure is only a warning while another instance is ready."""
         for name, capabilities in _DEPENDENT_CAPABILITIES.items():
-            if (service := self._services.get(name)) is None:
-                continue
-            if service.listen is None:
-                message = "It has no `listen` address, so other banks cannot reach it."
-                finding = warning_finding(name, message, self._setup)
-            elif (problems := service.fetch_problems()) is None:
-                finding = error_finding(name, f"No response at {service.listen}.", self._run)
-            elif problems:
-                doctor = f"tallystick doctor --config {quote(str(service.config))}"
-                remedy = doctor if name == NODE else "See the service's log."
-                finding = error_finding(name, f"Not ready: {'; '.join(problems)}.", remedy)
-            else:
-                finding = ok_finding(name, f"Ready at {service.listen}.")
-            yield capabilities, finding
+            findings = []
+            if name != NODE and self._settings.instance:
+                for instance in self._settings.instance:
+                    service = list_services(self._folder.path, instance).get(name)
+                    if (
+                        service
+                        and service.listen
+                        and is_loopback(service.listen.host)
+                        and not is_local(instance)
+                    ):
+                        message = "Not checked, because it listens only on loopback."
+                        remedy = f"Run this command on {instance.host} too."
+                        yield (), warning_finding(f"{name} {instance.name}", message, remedy)
+                    elif service:
+                        findings.append(self._check_service(service, f"{name} {instance.name}"))
+            elif name != FRAUD and name in self._services:  # `check_screening` covers that one
+                findings.append(self._check_service(self._services[name], name))
+            has_ready = any(finding.severity is Verdict.OK for finding in findings)
+            for finding in findings:
+                severity = min(finding.severity, Verdict.WARNING) if has_ready else finding.severity
+                yield capabilities, replace(finding, severity=severity)
+
+    def _check_service(self, service: BankService, subject: str) -> Finding:
+        if service.listen is None:
+            message = "It has no `listen` address, so other banks cannot reach it."
+            return warning_finding(subject, message, self._setup)
+        if (problems := service.fetch_problems()) is None:
+            return error_finding(subject, f"No response at {service.listen}.", self._run)
+        if problems:
+            doctor = f"tallystick doctor --config {quote(str(service.config))}"
+            remedy = doctor if service.name == NODE else "See the service's log."
+            return error_finding(subject, f"Not ready: {'; '.join(problems)}.", remedy)
+        return ok_finding(subject, f"Ready at {service.listen}.")
 
     def check_ledger(self) -> Iterator[Result]:
         network, token = self._books.network, self._gateway.token
@@ -215,6 +246,12 @@ class BankChecks:
             if finding.severity is not Verdict.OK and not remedy:
                 remedy = f"See the fraud service's log. If a list is missing: {self._setup}"
             is_service = finding.subject == "service"
+            if (
+                is_service
+                and self._settings.instance
+                and load_fraud(self._folder.fraud_config).connect
+            ):
+                continue  # `check_services` has asked each instance
             subject = "fraud" if is_service else finding.subject
             capabilities = (SEND, SCREEN) if is_service else (SCREEN,)
             yield capabilities, replace(finding, subject=subject, remedy=remedy)

@@ -8,9 +8,9 @@ from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_AC
 
 SETTINGS_FILE: Final = "bank.toml"
 GATEWAY_TOKEN: Final = "gateway"  # noqa: S105  # a file name
-FRAUD_TOKEN: Final = "fraud"  # noqa: S105
-HUB_TOKEN: Final = "hub"  # noqa: S105
-PAYEES_TOKEN: Final = "payees"  # noqa: S105
+FRAUD_TOKEN: Final = "fraud"  # noqa: S105  # a file name
+HUB_TOKEN: Final = "hub"  # noqa: S105  # a file name
+PAYEES_TOKEN: Final = "payees"  # noqa: S105  # a file name
 
 
 @dataclass(frozen=True, slots=True)

@@ -173,12 +173,12 @@ def _check_limits(state: LedgerState, asset: AssetSettings, setup: str) -> Itera
         if allowance.asset == asset.code:
             amounts |= {"per_payment": allowance.per_payment, "per_day": allowance.per_day}
     for name, amount in amounts.items():
-        if amount != (wanted := Decimal(getattr(asset, name))):
+        if amount != (configured := Decimal(getattr(asset, name))):
             actual = f"{amount:,}" if amount.is_finite() else "unlimited"
-            message = (
-                f"{name} of {asset.code} is {actual} on the ledger, but {wanted:,} in bank.toml."
+            message = f"{name} of {asset.code} is {actual} on the ledger, but {configured:,} in bank.toml."
+            yield (error_finding if amount > configured else warning_finding)(
+                "limits", message, setup
             )
-            yield (error_finding if amount > wanted else warning_finding)("limits", message, setup)
 
 
 def _check_people(role: str, people: dict[str, str], keys: Sequence[bytes], setup: str) -> Finding:

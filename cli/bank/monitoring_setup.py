@@ -30,7 +30,7 @@ _ACTIVATOR: Final = "bank setup"
 class MonitoringPlan(NamedTuple):
     """The settings for fraud.toml as in `merge_values`, and the changes that follow that file's."""
 
-    wanted: Values
+    generated: Values
     written: Values
     changes: list[Change]
 
@@ -55,12 +55,12 @@ def plan_monitoring(context: SetupContext, written: Values) -> MonitoringPlan:
     if not config.people.items() <= reviewers.items():
         models_pin = read_approval_state(config.models, config.keys, models_pin).last
     table = {"bank": context.bank, "officers": reviewers, "trusted_until": rules_pin}
-    wanted = {"trusted_until": models_pin or None, "people": reviewers, "monitoring": [table]}
+    generated = {"trusted_until": models_pin or None, "people": reviewers, "monitoring": [table]}
     # An operator may move a pin forward, which is no conflict.
     baseline: dict[str, Any] = {**written, "trusted_until": current.get("trusted_until")}
     if "monitoring" in written:
         baseline["monitoring"] = [written["monitoring"][0] | {"trusted_until": entry.trusted_until}]
-    return MonitoringPlan(wanted, baseline, changes)
+    return MonitoringPlan(generated, baseline, changes)
 
 
 def _plan_starter_rules(context: SetupContext, folder: Path) -> tuple[str, list[Change]]:

@@ -1,8 +1,9 @@
 """The commands `tallystick bank run`, `install`, `check` and `backup`. None reads a root key."""
 
+import os
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -11,6 +12,9 @@ from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.cli.systemd.commands import Print, install_units, require_root
 from tallystick.cli.wallet_support.output import escape_controls
 
+if TYPE_CHECKING:
+    from tallystick.cli.bank.settings import InstanceSettings
+
 BankFile = Annotated[
     Path, typer.Argument(metavar="[FILE]", help="Your bank.toml, or the folder that contains it.")
 ]
@@ -18,24 +22,36 @@ WithNode = Annotated[
     bool,
     typer.Option("--node/--no-node", help="Include the node in your folder, if there is one."),
 ]
+Instance = Annotated[
+    str, typer.Option(metavar="NAME", help="An instance in bank.toml (default: this machine's).")
+]
 
 
-def run(file: BankFile = Path(), with_node: WithNode = True, as_json: Json = False) -> None:
+def run(
+    file: BankFile = Path(),
+    with_node: WithNode = True,
+    as_json: Json = False,
+    instance: Instance = "",
+) -> None:
     """Run your bank's services until SIGTERM or Ctrl-C.
 
     Starts the books service, the fraud service and the gateway, and restarts any that exits or
     whose settings change. A node that is already running is left alone. Otherwise the command
     also runs the node. The services log to the subfolder `run`.
     """
+    from tallystick.cli.bank.instances import DRAIN_DELAY_S, select_instance
     from tallystick.cli.bank.runner import SHUTDOWN_S_MAX, BankRunner
+    from tallystick.server.http.readiness import DRAIN_DELAY_VARIABLE
     from tallystick.server.process.supervisor import Supervisor, run_service
 
     folder = _find_bank_folder(file)
-    runner = BankRunner(folder, _report, with_node=with_node)
+    if selected := select_instance(folder, instance):
+        os.environ.setdefault(DRAIN_DELAY_VARIABLE, str(DRAIN_DELAY_S))
+    runner = BankRunner(folder, _report, with_node=with_node, instance=selected)
 
     async def supervise() -> None:
         await Supervisor().run_task(
-            lambda stop: runner.run(stop, lambda: _announce(folder, as_json)),
+            lambda stop: runner.run(stop, lambda: _announce(folder, selected, as_json)),
             grace_s=SHUTDOWN_S_MAX,
         )
 
@@ -51,6 +67,7 @@ def install(
     with_node: WithNode = True,
     only_print: Print = False,
     as_json: Json = False,
+    instance: Instance = "",
 ) -> None:
     """Install your bank's services under systemd. Requires root.
 
@@ -58,13 +75,16 @@ def install(
     read the root keys. Stop `bank run` and the node first. Run this command again after
     `bank setup` and after an upgrade.
     """
+    from tallystick.cli.bank.instances import select_instance
     from tallystick.cli.bank.units import build_units, check_not_running
 
     require_root(only_print)
     folder = _find_bank_folder(file)
-    units = build_units(folder, name or folder.name, Path("/"), with_node=with_node)
+    selected = select_instance(folder, instance)
+    name = name or (f"{folder.name}-{selected.name}" if selected else folder.name)
+    units = build_units(folder, name, Path("/"), with_node=with_node, instance=selected)
     if not only_print:
-        check_not_running(folder, units, Path("/"))
+        check_not_running(folder, units, Path("/"), selected)
     install_units(units, only_print, as_json)
 
 
@@ -132,10 +152,10 @@ def backup(
     print_result(as_json, document, "The bank is backed up.", *lines)
 
 
-def _announce(folder: Path, as_json: bool) -> None:
-    from tallystick.cli.bank.services import find_addresses
+def _announce(folder: Path, instance: "InstanceSettings | None", as_json: bool) -> None:
+    from tallystick.cli.bank.services import find_addresses, list_services
 
-    addresses = find_addresses(folder)
+    addresses = find_addresses(list_services(folder, instance))
     labels = {"pages": "web pages", "hub": "payment hub", "folder": "message files"}
     lines = [f"  {labels[name]:<15}{value}" for name, value in addresses.items() if value]
     print_result(as_json, {"ready": True, **addresses}, "The bank is ready.", *lines)

@@ -14,6 +14,7 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
+from tallystick.cli.bank.instances import write_instance_settings
 from tallystick.cli.bank.service_process import STOP_TIMEOUT_S, ServiceProcess
 from tallystick.cli.bank.services import (
     NODE,
@@ -22,6 +23,7 @@ from tallystick.cli.bank.services import (
     BankService,
     list_services,
 )
+from tallystick.cli.bank.settings import InstanceSettings
 from tallystick.common.atomic_files import write_output
 from tallystick.common.child_processes import tallystick_command
 from tallystick.network.wire.errors import OperationalError, require_present
@@ -64,7 +66,15 @@ class _Supervised:
 class BankRunner:
     """Keeps the services in a bank's folder running. `report` receives a line for each event."""
 
-    def __init__(self, folder: Path, report: Callable[[str], None], *, with_node: bool) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        report: Callable[[str], None],
+        *,
+        with_node: bool,
+        instance: InstanceSettings | None = None,
+    ) -> None:
+        self._instance = instance
         self._folder, self._report, self._with_node = folder, report, with_node
         self._settings = self._seen_settings = self._read_settings()
         self._seen_at_s = 0.0
@@ -81,7 +91,7 @@ class BankRunner:
         Raises:
             OperationalError: The bank is already running, or a service cannot start.
         """
-        lock = lock_run_folder(self._folder)
+        lock = lock_run_folder(self._folder, self._instance)
         is_announced = False
         try:
             while not stop.is_set():
@@ -128,7 +138,7 @@ class BankRunner:
         command = tallystick_command(
             service.group, "run", "--json", "--config", str(service.config)
         )
-        log = self._folder / RUN_FOLDER / f"{service.name}.log"
+        log = _locate_run_folder(self._folder, self._instance) / f"{service.name}.log"
         if service.name == NODE:
             log = service.config.with_name("node.log")
         entry.process = ServiceProcess(command, service.config.parent, log)
@@ -225,7 +235,9 @@ class BankRunner:
         return True
 
     def _list_services(self) -> dict[str, BankService]:
-        services = list_services(self._folder)
+        services = list_services(self._folder, self._instance)
+        if self._instance is not None:
+            write_instance_settings(services, self._instance)
         if not self._with_node:
             services.pop(NODE, None)
         return services
@@ -246,10 +258,14 @@ def _drop_digits(problems: list[str] | None) -> str:
     return re.sub(r"\d+", "", str(problems))
 
 
-def lock_run_folder(folder: Path) -> FolderLock:
+def _locate_run_folder(folder: Path, instance: InstanceSettings | None) -> Path:
+    return folder / RUN_FOLDER / (instance.name if instance else "")
+
+
+def lock_run_folder(folder: Path, instance: InstanceSettings | None = None) -> FolderLock:
     """Take the lock that `bank run` holds. Raise `OperationalError` if that command is running."""
     try:
-        return FolderLock(folder / RUN_FOLDER)
+        return FolderLock(_locate_run_folder(folder, instance))
     except FolderInUse as error:
         raise OperationalError(
             f"`tallystick bank run` is already running in {folder} as process "

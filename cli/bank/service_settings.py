@@ -23,6 +23,7 @@ from tallystick.cli.onboarding.node_setup import select_listen_address
 from tallystick.common.address import HostPort
 from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.config import load_config as load_books
 
 SQLITE: Final = "sqlite:///"
 _LAUNCH_VALUES: Final = {"database": f"{SQLITE}books.sqlite"}
@@ -42,9 +43,12 @@ def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
     if settings.database.startswith(SQLITE):
         file = context.folder.path / database.removeprefix(SQLITE)
         database = SQLITE + os.path.relpath(file, path.parent)
-    wanted = {"database": database, "webhooks": list(settings.webhooks) or None}
+    generated = {"database": database, "webhooks": list(settings.webhooks) or None}
+    if len(settings.instance) > 1 and load_books(path).people_keys.startswith(SQLITE):
+        problem = "several instances cannot share `people_keys` in SQLite (see books/books.toml)"
+        context.file.report("instance[1]", problem)
     written = context.state.settings.get(path.name, _LAUNCH_VALUES)
-    changes, values = _plan_file(context, path, wanted, written)
+    changes, values = _plan_file(context, path, generated, written)
     return changes, values.get("database", database)
 
 
@@ -54,7 +58,7 @@ def plan_service_settings(
     """Return the changes of fraud.toml, the monitoring rules and iso.toml."""
     folder, history = context.folder, context.state.settings
     monitoring = plan_monitoring(context, history.get(folder.fraud_config.name, {}))
-    fraud = {**_build_fraud_settings(context, keys, accounts[ATTESTER]), **monitoring.wanted}
+    fraud = {**_build_fraud_settings(context, keys, accounts[ATTESTER]), **monitoring.generated}
     gateway = _build_gateway_settings(context, keys, accounts[SETTLEMENT_ACCOUNT])
     written = history.get(folder.gateway_config.name, {})
     return [
@@ -100,6 +104,7 @@ def _build_gateway_settings(
         "keystore": keystore,
         "password": password_file,
         "valid_for_s": min(_VALID_FOR_S, context.wallet.terms.max_validity_ms // 1_000),
+        "deliver_to": settings.deliver_to or ("https" if settings.instance else None),
         "may_wait": True,
         "hold_back_hits": True,
         "request_approval": True,
@@ -112,13 +117,13 @@ def _build_gateway_settings(
 
 
 def _plan_file(
-    context: SetupContext, path: Path, wanted: Values, written: Values
+    context: SetupContext, path: Path, generated: Values, written: Values
 ) -> tuple[list[Change], Values]:
     """Return a file's change and its resulting values, and report each conflict as a problem."""
-    wanted = {name: value for name, value in wanted.items() if value is not None}
+    generated = {name: value for name, value in generated.items() if value is not None}
     label = str(path.relative_to(context.folder.path))
     text, current = read_text_and_values(path)
-    edits, conflicts = merge_values(current, wanted, written if text else {})
+    edits, conflicts = merge_values(current, generated, written if text else {})
     for name in conflicts:
         context.file.report(
             f"{label}, {name}",
@@ -135,11 +140,11 @@ def _plan_file(
         if edits:
             has_password = _URL_PASSWORD.search(edits.get("database", "")) is not None
             write_file(path, new_text.encode(), private=has_password)
-        context.state.settings[path.name] = dict(wanted)
+        context.state.settings[path.name] = dict(generated)
         context.save_state()
 
     if not edits:
-        is_recorded = context.state.settings.get(path.name) == wanted
+        is_recorded = context.state.settings.get(path.name) == generated
         return [] if is_recorded else [Change("", write)], current
     description = f"Change {', '.join(edits)} in {label}." if text else f"Write {label}."
     if text and context.folder.gateway_config.exists():

@@ -1,14 +1,16 @@
 """Lists the services in a bank's folder, and asks each whether it is ready."""
 
 import json
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
 from tallystick.cli.bank.layout import BankFolder
+from tallystick.cli.bank.settings import InstanceSettings
 from tallystick.common.address import HostPort
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.errors import Refused
@@ -77,17 +79,18 @@ class BankService:
             connection.close()
 
 
-def list_services(folder: Path) -> dict[str, BankService]:
+def list_services(folder: Path, instance: InstanceSettings | None = None) -> dict[str, BankService]:
     """Return the services that have a settings file, in the order in which they start.
 
     The gateway comes last, because a payment that it sends without the fraud service is held.
+    An instance has its own addresses and files, which `write_instance_settings` creates.
 
     Raises:
         OperationalError: A settings file is invalid, or books.toml is missing.
     """
     files = {name: folder / path for name, path in SETTINGS_FILES.items()}
     services = []
-    if files[NODE].exists():
+    if files[NODE].exists() and (instance is None or instance.node):
         node = load_node(files[NODE], files=False)
         group = "observer" if node.role == "observer" else "node"
         address = HostPort(node.api_host, node.api_port)
@@ -105,13 +108,24 @@ def list_services(folder: Path) -> dict[str, BankService]:
         services.append(
             BankService(GATEWAY, "iso", files[GATEWAY], hub_address, books.tls_certificate, after)
         )
+    if instance is not None:
+        services = [_move_to_instance(service, instance) for service in services]
     return {service.name: service for service in services}
 
 
-def find_addresses(folder: Path) -> dict[str, str | None]:
+def _move_to_instance(service: BankService, instance: InstanceSettings) -> BankService:
+    if service.name == NODE:
+        return service
+    # The fraud service has no authentication.
+    listen = service.listen and instance.locate(service.listen, is_private=service.name == FRAUD)
+    config = service.config.with_suffix(f".instance-{instance.name}.toml")
+    return replace(service, config=config, listen=listen)
+
+
+def find_addresses(services: Mapping[str, BankService]) -> dict[str, str | None]:
     """Return the URLs of the web pages and of the payment hub's route, and the message folder."""
-    books = load_books(folder / SETTINGS_FILES[BOOKS])
-    gateway = load_gateway(folder / SETTINGS_FILES[GATEWAY])
+    books = load_books(services[BOOKS].config)
+    gateway = load_gateway(services[GATEWAY].config)
     public_host: str | None = None
     with suppress(OSError, Refused):
         public_host = urlsplit(decode_descriptor(gateway.card.read_bytes()).url).hostname

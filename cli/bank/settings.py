@@ -9,12 +9,13 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, fields, replace
 from difflib import get_close_matches
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final, Literal
 
 from tallystick.cli.bank.layout import locate_bank_file
 from tallystick.cli.operator_support.output import format_error
-from tallystick.common.address import HostPort
+from tallystick.common.address import PORT_MAX, HostPort, is_ip_address
 from tallystick.network.iso20022.identifier_codes import parse_free_form_bic
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -73,6 +74,25 @@ class ScreeningSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class InstanceSettings:
+    """One `[[instance]]` table: a books service, a fraud service and a gateway."""
+
+    name: str
+    """The name for `bank run --instance`: lowercase letters, digits and hyphens."""
+    host: str
+    """The address of the instance's machine, without a port."""
+    port_offset: int = 0
+    """A number that is added to each service's port, for several instances on one address."""
+    node: bool = False
+    """Whether this instance also runs your node. A validator must never run twice."""
+
+    def locate(self, address: HostPort, *, is_private: bool = False) -> HostPort:
+        """Return this instance's form of an address. A private service stays on loopback."""
+        stays = is_private and is_loopback(address.host) and not is_loopback(self.host)
+        return HostPort(address.host if stays else self.host, address.port + self.port_offset)
+
+
+@dataclass(frozen=True, slots=True)
 class BankSettings:
     """The settings in `bank.toml`."""
 
@@ -89,7 +109,9 @@ class BankSettings:
     their files. If empty, every member's file in `exchange` is used.
     """
     database: str = ""
-    """`postgresql://USER@HOST/NAME`. If empty, the services share a SQLite file."""
+    """`postgresql://USER@HOST/NAME`, or `…@HOST1,HOST2/NAME` for a cluster. If empty, the services
+    share a SQLite file.
+    """
     hsm: str = ""
     """A `pkcs11:` URI with a `pin-source` and without an `object`. The keys of the services and
     the delegated roles are generated in that token. If empty, they are files.
@@ -120,6 +142,12 @@ class BankSettings:
     """
     screening: ScreeningSettings = ScreeningSettings()
     """How sanctions screening is enforced."""
+    deliver_to: Literal["", "folder", "https"] = ""
+    """How your payment hub receives messages. If empty, `https` with instances, else `folder`."""
+    instance: tuple[InstanceSettings, ...] = ()
+    """A copy of the services. Several share a PostgreSQL `database`, and `gateway` is then the
+    address of their load balancer.
+    """
 
 
 _AMOUNTS: Final = tuple(setting.name for setting in fields(AssetSettings) if setting.name != "code")
@@ -144,6 +172,7 @@ class SettingsFile:
         self.settings = replace(settings, bic=bic, exchange=settings.exchange.resolve())
         self._check_identity()
         self._check_people()
+        self._check_instances()
         if not self.settings.lists:
             self.report("lists", 'name a sanctions list, such as ofac-sdn = "lists/ofac"')
         if not 1 <= len(self.settings.asset) <= bounds.SIGNING_LIMITS_MAX:
@@ -234,6 +263,40 @@ class SettingsFile:
         if settings.gateway.startswith(("0.0.0.0:", "[::]:")):
             self.report("gateway", "must be an address at which other banks can reach you")
 
+    def _check_instances(self) -> None:
+        """Check the instances, and that no two services would listen on the same address."""
+        settings = self.settings
+        if len(settings.instance) > 1 and not settings.database.startswith("postgres"):
+            problem = 'several instances cannot share SQLite; set database = "postgresql://…"'
+            self.report("database" if settings.database else "instance[1]", problem)
+        try:
+            gateway = HostPort.parse(settings.gateway_listen or settings.gateway)
+            fraud = HostPort.parse(settings.fraud_listen)
+        except ValueError:
+            return  # already reported
+        are_apart = gateway.host != fraud.host and all(
+            is_ip_address(host) and not ip_address(host).is_unspecified
+            for host in (gateway.host, fraud.host)
+        )
+        if gateway.port == fraud.port and not are_apart:
+            problem = f"port {fraud.port} is the fraud service's; change it or `fraud_listen`"
+            self.report("gateway_listen" if settings.gateway_listen else "gateway", problem)
+        for index, instance in enumerate(settings.instance):
+            table, earlier = f"instance[{index}]", settings.instance[:index]
+            is_taken = any(other.name == instance.name for other in earlier)
+            if is_taken or not re.fullmatch("[a-z0-9-]{1,32}", instance.name):
+                self.report(f"{table}.name", "must be unique, with only a-z, 0-9 and hyphens")
+            if not (is_ip_address(instance.host) or re.fullmatch(r"[\w.-]+", instance.host)):
+                self.report(f"{table}.host", "must be a host name or an IP address, without a port")
+            if instance.node and any(other.node for other in earlier):
+                self.report(f"{table}.node", "only one instance may run the node")
+            if not 0 <= instance.port_offset <= PORT_MAX - max(gateway.port, fraud.port):
+                self.report(f"{table}.port_offset", f"must be from 0 and keep ports to {PORT_MAX}")
+            for other in earlier:
+                distance = abs(other.port_offset - instance.port_offset)
+                if other.host == instance.host and distance in (0, abs(gateway.port - fraud.port)):
+                    self.report(table, f"uses a port of {other.name}; set another `port_offset`")
+
     def _check_people(self) -> None:
         owners: dict[str, str] = {}
         for table, count_min, count_max in (
@@ -267,6 +330,11 @@ def read_bank_settings(path: Path) -> BankSettings:
 def to_login(name: str) -> str:
     """Return the form of a person's name that `--as` and file names use, such as `anna-meier`."""
     return "-".join(re.findall(r"\w+", name.casefold()))
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether only the same machine can reach `host`."""
+    return host == "localhost" or (is_ip_address(host) and ip_address(host).is_loopback)
 
 
 def suggest(text: str, choices: Mapping[str, object]) -> str:

@@ -24,15 +24,15 @@ def read_text_and_values(path: Path) -> tuple[str, dict[str, Any]]:
         raise OperationalError(f"{path} is not valid TOML: {error}") from None
 
 
-def merge_values(current: Values, wanted: Values, written: Values) -> tuple[Values, list[str]]:
+def merge_values(current: Values, generated: Values, written: Values) -> tuple[Values, list[str]]:
     """Return the settings to change, with None for a removal, and the names of the conflicts.
 
-    `written` is what was wanted last time. An operator's edit stays as long as the wanted value
+    `written` is what was generated last time. An operator's edit stays while the generated value
     does not change too, which is a conflict.
     """
     edits, conflicts = {}, []
-    for name in {**wanted, **written}:
-        value = wanted.get(name)
+    for name in {**generated, **written}:
+        value = generated.get(name)
         if value in (current.get(name), written.get(name)):
             continue
         if current.get(name) in (None, written.get(name)):

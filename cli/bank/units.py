@@ -6,28 +6,48 @@ from pathlib import Path
 from shlex import quote
 from stat import S_IROTH
 
+from tallystick.cli.bank.instances import DRAIN_DELAY_S, write_instance_settings
 from tallystick.cli.bank.root_key_files import WALLETS, list_root_key_files
 from tallystick.cli.bank.runner import lock_run_folder
-from tallystick.cli.bank.services import BOOKS, FRAUD, GATEWAY, NODE, BankService, list_services
+from tallystick.cli.bank.services import (
+    BOOKS,
+    FRAUD,
+    GATEWAY,
+    NODE,
+    SETTINGS_FILES,
+    BankService,
+    list_services,
+)
+from tallystick.cli.bank.settings import InstanceSettings
 from tallystick.cli.founding.node_process import is_node_running
 from tallystick.cli.systemd import service_requirements as requirements
 from tallystick.cli.systemd.installer import find_installed_unit
 from tallystick.cli.systemd.unit_files import Service
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import load_config as load_node
+from tallystick.server.http.readiness import DRAIN_DELAY_VARIABLE
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.iso.config import load_config as load_gateway
 
 
-def build_units(folder: Path, name: str, root: Path, *, with_node: bool) -> list[Service]:
+def build_units(
+    folder: Path,
+    name: str,
+    root: Path,
+    *,
+    with_node: bool,
+    instance: InstanceSettings | None = None,
+) -> list[Service]:
     """Return the units `tallystick-NAME-SERVICE`. A service that is already installed under `root`
     keeps its unit's name, so that it never runs twice.
 
     Raises:
         OperationalError: A settings file is invalid, or a service would get a root key.
     """
-    services = list_services(folder)
+    services = list_services(folder, instance)
+    if instance is not None:
+        write_instance_settings(services, instance)
     if not with_node:
         services.pop(NODE, None)
     root_keys = (folder / WALLETS, *list_root_key_files(folder))
@@ -44,12 +64,14 @@ def build_units(folder: Path, name: str, root: Path, *, with_node: bool) -> list
         after = [earlier.unit for earlier in units.values()]
         if uses_postgresql and service.name != NODE:
             after.append("postgresql")
+        configs = unit.config, unit.config.with_name(SETTINGS_FILES[service.name].name)
         is_config_public = unit.config.stat().st_mode & S_IROTH  # not if it has a password
         units[service.name] = replace(
             unit,
             unit=find_installed_unit(unit, root) or unit.unit,
             after=tuple(after),
-            private=unit.private if is_config_public else (*unit.private, unit.config),
+            environment=f"{DRAIN_DELAY_VARIABLE}={DRAIN_DELAY_S}" if instance else "",
+            private=unit.private if is_config_public else (*unit.private, *dict.fromkeys(configs)),
         )
     # The books service's user also runs the two services that sign.
     signers = [units[key] for key in (FRAUD, GATEWAY) if key in units]
@@ -61,9 +83,11 @@ def build_units(folder: Path, name: str, root: Path, *, with_node: bool) -> list
     ]
 
 
-def check_not_running(folder: Path, units: Sequence[Service], root: Path) -> None:
+def check_not_running(
+    folder: Path, units: Sequence[Service], root: Path, instance: InstanceSettings | None = None
+) -> None:
     """Raise `OperationalError` if a process outside systemd uses files that would change owner."""
-    lock_run_folder(folder).release()
+    lock_run_folder(folder, instance).release()
     for unit in units:
         is_node = unit.kind in ("node", "observer")
         if is_node and find_installed_unit(unit, root) is None and is_node_running(unit.config):

@@ -24,7 +24,9 @@ from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.manifest import read_manifest
 from tallystick.services.books.backup.stores import open_backup_store
 from tallystick.services.books.config import database_url, load_config
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import resolve_configured_shard
+from tallystick.services.db.leases import create_lease_table
 from tallystick.services.personal_data.vault import open_vault
 from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -88,6 +90,29 @@ def follow(
 
     exit_code = run_follower(load_config(config), config, with_input)
     raise typer.Exit(exit_code)
+
+
+@books_app.command("migrate")
+def migrate(config: BooksConfigFile, as_json: Json = False) -> None:
+    """Create or migrate the tables of the books database and of its encryption keys.
+
+    The previous release's services may keep running, unless the upgrade guide says otherwise.
+    """
+    from tallystick.services.books.app.reader import open_books_reader
+    from tallystick.services.books.backup.key_reconciliation import prepare_databases
+
+    async def apply_migrations() -> None:
+        settings = load_config(config)
+        books = open_books_reader(settings, config)
+        try:
+            with closing(open_vault(settings, config)) as vault:
+                await prepare_databases(Books(books.database, books.genesis, vault=vault))
+            await books.database.write_durably(create_lease_table)
+        finally:
+            await books.database.close()
+
+    asyncio.run(apply_migrations())
+    print_result(as_json, {"migrated": True}, "The database is ready for this release.")
 
 
 @books_app.command("rebuild")

@@ -40,6 +40,11 @@ exchange = {exchange}
 # per_day = "25,000"
 # action = "hold"                     # or "reject"
 
+# To survive the loss of a machine, use PostgreSQL and add one table for each machine.
+# [[instance]]
+# name = "a"
+# host = "10.0.0.1"
+
 # Each person runs `tallystick keys new FILE`, and gives you the public key that it prints.
 # Approvers sign large payments, and changes of the limits above. Name two, in case one is away.
 [approvers]

@@ -27,6 +27,7 @@ def run_with_books(config: Path, operation: "Callable[[Books, BooksConfig], Awai
     from tallystick.services.books.backup.key_reconciliation import prepare_databases
     from tallystick.services.books.config import database_url, load_config
     from tallystick.services.books.database.read_snapshot import Books
+    from tallystick.services.books.database.store.migration_runner import check_migration_allowed
     from tallystick.services.books.database.tables import GENERATIONS
     from tallystick.services.db.connections import NOT_INITIALIZED, open_database
     from tallystick.services.personal_data.vault import open_vault
@@ -41,6 +42,7 @@ def run_with_books(config: Path, operation: "Callable[[Books, BooksConfig], Awai
             if not await database.read(lambda store: inspect(store).has_table(GENERATIONS.name)):
                 raise OperationalError(NOT_INITIALIZED)
             books = Books(database, genesis, vault=vault)
+            await check_migration_allowed(database, settings.migrate_at_start)
             await prepare_databases(books)
             return await operation(books, settings)
         finally:

@@ -57,6 +57,8 @@ class Service:
     """Files and directories that the service cannot open, whoever owns them. They may be absent."""
     after: tuple[str, ...] = ()
     """The services that start earlier and stop later, if they are enabled."""
+    environment: str = ""
+    """An environment variable, as NAME=VALUE."""
 
     @property
     def text(self) -> str:
@@ -75,6 +77,7 @@ class Service:
             "unit": self.unit,
             "description": _escape_specifiers(self.description),
             "user": self.user,
+            "environment": self.environment and f"\nEnvironment={self.environment}",
             "command": " ".join(map(quote_argument, self.command)),
             "writable": " ".join(_quote_word(str(path)) for path in self.writable),
             "hidden": " ".join(_quote_word(f"-{path}") for path in self.hidden),

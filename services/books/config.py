@@ -114,6 +114,10 @@ class BooksConfig:
     """The number of the bank that runs this instance for itself. Other banks' users then cannot
     store payees, references or anything else here. 0 if banks share the instance.
     """
+    migrate_at_start: bool = True
+    """Whether the services migrate the database when they start. If false, they refuse to start
+    until `tallystick books migrate` has run.
+    """
 
 
 def load_config(path: Path) -> BooksConfig:

@@ -39,8 +39,8 @@ T = TypeVar("T")
 POLL_S: Final = 0.5
 """Interval at which a standby tries to take the lease, and a holder checks for its expiry."""
 GRACE_POLLS: Final = 2
-"""Polls for which a holder may still renew an expired lease. They are counted instead of timed, so
-that a blocked event loop does not cancel the job while no other instance has taken it.
+"""Polls for which a holder may still renew an expired lease. A poll that a blocked event loop has
+delayed does not count, so that a busy holder keeps the job while no other instance has taken it.
 """
 
 LEASES: Final = Table(
@@ -134,7 +134,8 @@ class Lease:
         """Take or renew the lease, and return `is_held`. A database failure changes nothing."""
         started_s = time.monotonic()
         try:
-            self._held_until_s = started_s + await self._database.write(self._claim)
+            duration_s = await self._database.write(self._claim)
+            self._held_until_s = started_s + duration_s if duration_s else -math.inf
             self._is_first_attempt = self.is_failing = False
         except OperationalError as error:
             if not self.is_failing:
@@ -176,10 +177,11 @@ class Lease:
         late_polls = 0
         try:
             while not task.done() and not renewer.done() and late_polls <= GRACE_POLLS:
+                overdue_s = time.monotonic() + 2 * POLL_S
                 await asyncio.wait(
                     (task, renewer), timeout=POLL_S, return_when=asyncio.FIRST_COMPLETED
                 )
-                late_polls = 0 if self.is_held else late_polls + 1
+                late_polls = 0 if self.is_held else late_polls + (time.monotonic() < overdue_s)
             if renewer.done():
                 renewer.result()
             return task.done()
@@ -190,7 +192,6 @@ class Lease:
             await cancel_and_wait(renewer)
 
     async def _renew_until_lost(self) -> None:
-        while True:
+        while self._held_until_s > -math.inf:
             await asyncio.sleep(self._duration_s / 3)
-            if not await self.try_acquire():
-                return
+            await self.try_acquire()

@@ -15,7 +15,7 @@ from typing import Final
 import structlog
 from sqlalchemy import Connection
 
-from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.network.wire.ids import AccountId
 from tallystick.server.process.sd_notify import notify_service_manager
@@ -26,8 +26,12 @@ from tallystick.server.process.supervisor import (
     run_service,
     tune_garbage_collector,
 )
+from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.migration_runner import migrate
+from tallystick.services.books.database.store.migration_runner import (
+    check_migration_allowed,
+    migrate,
+)
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.db.connections import write_when_reachable
 from tallystick.services.fraud.attestations import ScoreAttester
@@ -86,6 +90,8 @@ def run_fraud(config: FraudConfig, signer: Signer | None, on_ready: Callable[[st
         await supervisor.run_task(lambda _: serve(books))
 
     async def serve(books: Books) -> None:
+        settings = load_books(require_present(config.books, "the books database is open"))
+        await check_migration_allowed(books.database, settings.migrate_at_start)
         async with open_screener(config, books) as screener:
             await serve_fraud(config, books, signer, on_ready, screener)
 

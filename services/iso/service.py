@@ -41,6 +41,7 @@ from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.database.shard_access import check_bank_on_shard
+from tallystick.services.books.database.store.migration_runner import check_migration_allowed
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.db.connections import (
     Database,
@@ -200,6 +201,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         vault, database = _open_store(stack, config, settings)
         wallet = await stack.enter_async_context(_open_wallet(config, settings))
         genesis = wallet.network.genesis
+        await check_migration_allowed(database, settings.migrate_at_start)
         await write_when_reachable(database, prepare_store, vault, genesis)
         books = Books(database, genesis)
         writer = _build_responding_bank(config)

@@ -7,6 +7,7 @@ import asyncio
 import time
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -35,7 +36,6 @@ class RunningBooks:
     server: BooksServer
     database: Database
     follower_task: asyncio.Task[None]
-    prover_task: asyncio.Task[None]
     stopping: asyncio.Event
 
     async def wait_for_height(self, height: int) -> None:
@@ -50,8 +50,7 @@ class RunningBooks:
 
     async def stop(self) -> None:
         self.stopping.set()
-        self.prover_task.cancel()
-        await asyncio.wait([self.follower_task, self.prover_task])
+        await asyncio.wait([self.follower_task])
         await self.server.stop()
         await self.database.close()
 
@@ -63,6 +62,6 @@ async def start_books(source: Path, messages: MessageSource | None = None) -> Ru
     stopping = asyncio.Event()
     server = await build_books_server(config, source, database, messages)
     await server.start()
-    follower_task = start_background_task(follow(config, database, stopping), "books")
-    prover_task = start_background_task(run_proof_jobs(source, database), "proofs of the past")
-    return RunningBooks(server, database, follower_task, prover_task, stopping)
+    prove = partial(run_proof_jobs, source, database)
+    follower_task = start_background_task(follow(config, database, stopping, prove), "books")
+    return RunningBooks(server, database, follower_task, stopping)

@@ -58,6 +58,7 @@ from tallystick.services.books.database.cache.factory import open_query_cache
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import record_or_check_shard
+from tallystick.services.books.database.store.migration_runner import check_migration_allowed
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, AccountKeys
@@ -186,6 +187,7 @@ async def _prepare_storage(
     config: BooksConfig, database: Database, genesis: Genesis, vault: Vault
 ) -> None:
     """Create or migrate the books database and the key database, and check them."""
+    await check_migration_allowed(database, config.migrate_at_start)
     await write_when_reachable(database, initialize_books, genesis)
     await database.write_durably(record_or_check_shard, genesis, config.banks)
     await prepare_databases(Books(database, genesis, vault=vault))

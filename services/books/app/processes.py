@@ -109,13 +109,9 @@ def run_follower(config: BooksConfig, config_path: Path, exit_on_stdin_close: bo
             stdin_fd = 0
             asyncio.get_running_loop().add_reader(stdin_fd, stop.set)
         database = open_books(config, config_path)
-        proof_task = start_background_task(
-            run_proof_jobs(config_path, database), "proofs of the past"
-        )
         try:
-            await follow(config, database, stop)
+            await follow(config, database, stop, partial(run_proof_jobs, config_path, database))
         finally:
-            await cancel_and_wait(proof_task)
             await database.close()
 
     return run_service(

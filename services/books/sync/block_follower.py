@@ -22,6 +22,8 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import record_or_check_shard
+from tallystick.services.books.database.store.migration_runner import check_migration_allowed
+from tallystick.services.books.database.tables import FORMAT
 from tallystick.services.books.index.block_store.block_ranges import (
     load_blocks_from,
     load_validator_set_changes,
@@ -64,6 +66,7 @@ from tallystick.services.books.sync.proof_collector import ProofCollector
 from tallystick.services.books.sync.range_source import FullBlockSource, RangeSource
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
 from tallystick.services.db.connections import Database, write_when_reachable
+from tallystick.services.db.leases import Lease
 
 WAIT_MS: Final = 5_000
 """How long a node may wait for its next block before another is tried. An idle network makes one a
@@ -112,41 +115,45 @@ class FetchedRange:
     node_height: int
 
 
-async def follow(config: BooksConfig, database: Database, stop: asyncio.Event) -> None:
-    """Index the ledger until `stop` is set.
+async def follow(
+    config: BooksConfig,
+    database: Database,
+    stop: asyncio.Event,
+    *jobs: Callable[[], Coroutine[object, object, None]],
+) -> None:
+    """Index the ledger and run `jobs` until `stop` is set, or stand by while another process does.
 
     Raises `OperationalError` if the database belongs to another network or a file cannot be used.
     """
     network = load_network_file(config)
     connections = NodeConnections(config, network)
     status_source = HttpStatusSource(config, network)
-    try:
-        await _run_until_first_finishes(
-            stop.wait(), write_when_reachable(database, initialize_books, network.genesis)
-        )
-        if stop.is_set():
-            return
-        await database.write(record_or_check_shard, network.genesis, config.banks)
-        genesis = network.genesis
+    genesis = network.genesis
+    # Each format has its own lease, so that a new release rebuilds while the old one still indexes.
+    lease = Lease(database, f"follower {FORMAT}")
+
+    async def index() -> None:
         selector = NodeSelector(connections.nodes)
-        if (bank := connections.feed_bank) is None:
-            follower = BlockFollower(genesis, selector, database)
-            collectors = [IncomingCollector(database, connections).run()]
-        else:
+        feed = None
+        if (bank := connections.feed_bank) is not None:
             feed = BankFeed(genesis, bank, connections, selector, database)
-            follower = BlockFollower(genesis, selector, database, range_source=feed)
-            collectors = []
-        reconciler = BalanceReconciler(Books(database, network.genesis), connections)
-        proof_collector = ProofCollector(database, connections)
-        monitor = NodeMonitor(database, status_source)
         await _run_until_first_finishes(
-            stop.wait(),
-            follower.run(),
-            reconciler.run(),
-            proof_collector.run(),
-            *collectors,
-            monitor.run(),
+            BlockFollower(genesis, selector, database, range_source=feed, lease=lease).run(),
+            BalanceReconciler(Books(database, genesis), connections).run(),
+            ProofCollector(database, connections).run(),
+            *([] if feed else [IncomingCollector(database, connections).run()]),
+            NodeMonitor(database, status_source).run(),
+            *(job() for job in jobs),
         )
+
+    async def prepare_and_index() -> None:
+        await check_migration_allowed(database, config.migrate_at_start)
+        await write_when_reachable(database, initialize_books, genesis)
+        await database.write(record_or_check_shard, genesis, config.banks)
+        await lease.run_while_held(index)
+
+    try:
+        await _run_until_first_finishes(stop.wait(), prepare_and_index())
     finally:
         await connections.close()
         await status_source.close()
@@ -177,7 +184,9 @@ class BlockFollower:
         database: Database,
         now_ms: Callable[[], int] = unix_ms,
         range_source: RangeSource | None = None,
+        lease: Lease | None = None,
     ) -> None:
+        self._lease = lease
         self._range_source = range_source or FullBlockSource()
         self._genesis = genesis
         self._source = source
@@ -346,6 +355,8 @@ class BlockFollower:
         self, connection: Connection, batch: Sequence[FetchedRange], payment_count: int
     ) -> None:
         """Write the derived rows, the raw blocks and the new height in one transaction."""
+        if self._lease is not None:  # so that a standby does not interrupt a slow batch
+            self._lease.check_held(connection)
         ranges = [fetched.block_range for fetched in batch]
         now_ms = self._now_ms()
         blocks = [block for block_range in ranges for block in block_range.blocks]

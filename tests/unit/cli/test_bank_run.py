@@ -62,7 +62,7 @@ class FakeBank:
         pid = int(path.read_text() or 0) if path.exists() else 0
         return pid if is_alive(pid) else 0
 
-    def list_services(self, folder: Path) -> dict[str, BankService]:
+    def list_services(self, folder: Path, instance: None) -> dict[str, BankService]:
         files = {name: folder / path for name, path in SETTINGS_FILES.items()}
         if "invalid" in map(Path.read_text, files.values()):
             raise OperationalError("unknown setting")

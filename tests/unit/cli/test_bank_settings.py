@@ -6,6 +6,8 @@ import pytest
 from msgspec import structs
 
 from tallystick import LocalSigner
+from tallystick.cli.bank.instances import select_instance, write_instance_settings
+from tallystick.cli.bank.services import list_services
 from tallystick.cli.bank.settings import SettingsFile, read_bank_settings
 from tallystick.cli.bank.settings_edits import apply_edits, merge_values
 from tallystick.cli.bank.setup_approval import SetupApproval, Step
@@ -258,3 +260,65 @@ def test_approval_file_cannot_carry_a_payment(tmp_path) -> None:
     SetupApproval(DIGESTER, [step]).write(tmp_path / "file")
     with pytest.raises(BadFile, match="not part of a bank's set-up"):
         SetupApproval.read(tmp_path / "file", DIGESTER)
+
+
+POSTGRES = 'database = "postgresql://books@db1:5432,db2:5432/books"\n'
+INSTANCES = """
+[[instance]]
+name = "a"
+host = "127.0.0.1"
+node = true
+
+[[instance]]
+name = "b"
+host = "127.0.0.1"
+port_offset = 100
+"""
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "line", "problem"),
+    [
+        (POSTGRES, "\n", 25, "instance: several instances cannot share SQLite"),
+        (POSTGRES, 'database = "sqlite:///b"\n', 1, "database: several instances cannot share"),
+        (":7691", ":7692", 3, "gateway: port 7692 is the fraud service's"),
+        ("= 100\n", "= 0\n", 25, "instance: uses a port of a"),
+        ("= 100\n", "= 1\n", 25, "instance: uses a port of a"),
+        ("= 100\n", "= 60000\n", 28, "instance.port_offset: "),
+        ("= 100\n", "= 100\nnode = true\n", 29, "instance.node: only one"),
+        ('"b"', '"a"', 26, "instance.name: must be unique"),
+        ('1"\nnode', '1:7691"\nnode', 22, "instance.host: must be a host name"),
+    ],
+)
+def test_instances_and_ports_are_checked_with_their_lines(tmp_path, old, new, line, problem):
+    (error,) = list_problems(tmp_path, (POSTGRES + TEXT + INSTANCES).replace(old, new))
+    assert error.startswith(f"bank.toml: line {line}: {problem}")
+
+
+def test_each_instance_gets_its_own_addresses_and_folder(tmp_path) -> None:
+    load(tmp_path, POSTGRES + TEXT + INSTANCES)
+    files = {
+        "books/books.toml": 'network = "n"\ntoken = "t"\ntls_key = "k"\ntls_certificate = "c"\n'
+        'jwks = "j"\napi_port = 7602\nkeep_years = 10\n',
+        "fraud/fraud.toml": "",
+        "iso/iso.toml": 'books = "../books/books.toml"\nkeystore = "k"\npassword = "p"\n'
+        'token = "t"\nname = "Bank"\nbic = "BANKDEFF"\nlisten = "[::]:7691"\n',
+        "node/node.toml": "an instance without `node = true` never reads this",
+    }
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir()
+        (tmp_path / name).write_text(text)
+    with pytest.raises(OperationalError, match=r"--instance \(a, b\)"):
+        select_instance(tmp_path)
+    instance = select_instance(tmp_path, "b")
+    services = list_services(tmp_path, instance)
+    write_instance_settings(services, instance)
+    books, fraud, gateway = (tomllib.loads(entry.config.read_text()) for entry in services.values())
+    assert (books["api_port"], books["keep_years"]) == (7702, 10)
+    assert (fraud["listen"], gateway["listen"]) == ("127.0.0.1:7792", "127.0.0.1:7791")
+    assert gateway["folder"] == "messages/instance-b"
+
+    load(tmp_path, POSTGRES + TEXT + INSTANCES.replace('127.0.0.1"\nport', '192.0.2.9"\nport'))
+    assert select_instance(tmp_path).name == "a"
+    remote = list_services(tmp_path, select_instance(tmp_path, "b")).values()
+    assert [entry.listen.host for entry in remote] == ["192.0.2.9", "127.0.0.1", "192.0.2.9"]

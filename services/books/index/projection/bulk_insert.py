@@ -27,7 +27,9 @@ def insert_rows(connection: Connection, table: Table, rows: Rows) -> None:
         return
     pooled = connection.connection.dbapi_connection
     pooled.run_async(  # type: ignore[union-attr]  # SQLAlchemy's way to the driver itself
-        lambda driver: driver.copy_records_to_table(table.name, records=rows)
+        lambda driver: driver.copy_records_to_table(
+            table.name, records=rows, columns=table.c.keys()
+        )
     )
 
 

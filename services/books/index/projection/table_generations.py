@@ -32,8 +32,8 @@ from tallystick.services.books.index.projection.address_index import (
 from tallystick.services.books.index.projection.bulk_insert import insert_rows
 
 NEWER_FORMAT_MESSAGE: Final = (
-    "this database was written by a newer release of Tallystick. Run that release, or configure a "
-    "new, empty database; it will be filled from the nodes"
+    "this database was written by a newer release of Tallystick. Run that release, or rebuild the "
+    "tables for this one with `tallystick books rebuild`"
 )
 OLDER_FORMAT_MESSAGE: Final = (
     "these tables were written by an older release of Tallystick; run `tallystick books rebuild`"
@@ -43,8 +43,8 @@ OLDER_FORMAT_MESSAGE: Final = (
 def initialize_books(connection: Connection, genesis: Genesis) -> None:
     """Create the tables of the books database if they do not exist.
 
-    Raises `OperationalError` if the database belongs to another network or a newer release. Tables
-    from an older release stay readable until `renew` rebuilds them.
+    Raises `OperationalError` if the database belongs to another network or an incompatible
+    release. Tables from an older release stay in place until the follower rebuilds them.
     """
     if connection.dialect.name == "postgresql":  # two processes may start concurrently
         connection.execute(select(func.pg_advisory_xact_lock(_INITIALIZATION_LOCK)))
@@ -56,7 +56,7 @@ def initialize_books(connection: Connection, genesis: Genesis) -> None:
         create_views(connection, tables)
         return
     check_network(connection, genesis)
-    if newest_generation.format > FORMAT and newest_generation.state == "current":
+    if newest_generation.format > FORMAT + 1 and newest_generation.state == "current":
         raise OperationalError(NEWER_FORMAT_MESSAGE)
     grant_analyst_access(connection)
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import pytest
 from sqlalchemy import Connection, inspect, select, update
 
-from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.tables import FORMAT, GENERATIONS
 from tallystick.services.books.index import rebuild as rebuilding
@@ -159,6 +159,10 @@ async def test_older_tables_are_rebuilt_and_newer_ones_refused(
             )
         )
 
+    await set_format(FORMAT + 1)
+    await rebuild_tables(database, ledger.genesis, ignore_progress, 0)  # a rollback
+    assert (await database.write(read_generation_state)).format == FORMAT
+
     await set_format(FORMAT - 1)
     await database.write(initialize_books, ledger.genesis)
     ledger.seal()
@@ -169,16 +173,21 @@ async def test_older_tables_are_rebuilt_and_newer_ones_refused(
     await database.write(writer.write, new_blocks)
     state = await database.write(read_generation_state)
     assert state is not None
-    assert (state.number, state.format, state.height) == (2, FORMAT, len(ledger.blocks))
+    assert (state.number, state.format, state.height) == (3, FORMAT, len(ledger.blocks))
 
     await set_format(FORMAT + 1)
     ledger.seal()
-    for attempt in (
-        database.write(initialize_books, ledger.genesis),
-        database.write(writer.write, [ledger.blocks[-1]]),
-    ):
-        with pytest.raises(OperationalError, match="a newer release"):
-            await attempt
+    await database.write(initialize_books, ledger.genesis)  # the next format is readable
+    books = Books(database, ledger.genesis)
+    assert (await books.run_query(lambda snapshot: snapshot.as_of)).height == state.height
+    with pytest.raises(OperationalError, match="a newer release"):
+        await database.write(writer.write, [ledger.blocks[-1]])
+
+    await set_format(FORMAT + 2)
+    with pytest.raises(OperationalError, match="a newer release"):
+        await database.write(initialize_books, ledger.genesis)
+    with pytest.raises(Refused, match="different release"):
+        await books.run_query(lambda snapshot: snapshot.as_of)
 
 
 async def test_short_rebuild_reports_final_height(database: Database) -> None:

@@ -2,8 +2,12 @@
 migration.
 """
 
+import asyncio
+from contextlib import closing
 from importlib import import_module
 from pathlib import Path
+from shutil import copytree
+from types import SimpleNamespace
 
 import pytest
 from alembic import command
@@ -14,14 +18,23 @@ from sqlalchemy import insert, inspect, select, text
 
 import tallystick.services
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.store import migrations, notes
+from tallystick.services.books.backup.key_reconciliation import prepare_databases
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store import migration_runner, migrations, notes
 from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENTS
-from tallystick.services.books.database.store.migration_runner import VERSION_TABLE, migrate
+from tallystick.services.books.database.store.migration_runner import (
+    VERSION_TABLE,
+    check_migration_allowed,
+    migrate,
+)
 from tallystick.services.books.database.store.tables import NOTES, STORE_METADATA
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.db.connections import open_database
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
 from tallystick.services.personal_data.payee_directory import PAYEES
+from tallystick.services.personal_data.vault import open_vault
+from tests.books.ledgers import build_random_ledger
 
 KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS, CUSTOMER_PAYMENTS)
 """Tables from each package that adds some. Importing their modules registers them in `STORE`."""
@@ -85,12 +98,66 @@ async def test_interrupted_migration_rolls_back(database):
     await database.write(migrate)
 
 
-async def test_schema_from_newer_release_is_refused(database):
-    await database.write(migrate)
-    insert_version = text(f"INSERT INTO {VERSION_TABLE} VALUES ('99')")
-    await database.write(lambda connection: connection.execute(insert_version) and None)
-    with pytest.raises(OperationalError, match="newer release"):
-        await database.write(migrate)
+NEXT_REVISION = """
+import sqlalchemy as sa
+from alembic import op
+from tallystick.services.books.database.store.migration_runner import require_revision
+
+revision = "next"
+down_revision = "payees"
+
+
+def upgrade():
+    op.add_column("notes", sa.Column("colour", sa.String(8)))
+    op.create_table("reminders", sa.Column("number", sa.Integer, primary_key=True))
+    require_revision(op.get_bind(), "{required}")
+"""
+
+
+@pytest.mark.parametrize("required", ["payees", "next"])
+async def test_release_runs_on_the_next_schema_unless_it_is_marked(
+    database, vault, tmp_path, monkeypatch, required
+):
+    books = Books(database, build_random_ledger(1, 0, 0, 2).genesis, vault=vault)
+    await prepare_databases(books)
+    bank = Viewer("token:bank", participant=2)
+    old = await database.write_durably(notes.add_note, vault, bank, bytes(20), None, "before", 1)
+    scripts = copytree(migration_runner.MIGRATIONS, tmp_path / "migrations")
+    source = NEXT_REVISION.format(required=required)
+    (scripts / "versions/next.py").write_text(source)
+    with monkeypatch.context() as next_release:
+        next_release.setattr(migration_runner, "MIGRATIONS", scripts)
+        with pytest.raises(OperationalError, match="run `tallystick books migrate`"):
+            await check_migration_allowed(database, False)
+        await prepare_databases(books)
+        await check_migration_allowed(database, False)
+    assert await database.read(lambda connection: inspect(connection).has_table("reminders"))
+    if required == "next":
+        with pytest.raises(OperationalError, match="newer release that is incompatible"):
+            await prepare_databases(books)
+        return
+    vault.keys.write(lambda keys: keys.execute(text("UPDATE key_database SET format = format + 1")))
+    await check_migration_allowed(database, False)
+    await prepare_databases(books)
+    new = await database.write_durably(notes.add_note, vault, bank, bytes(20), None, "after", 2)
+    assert {*await database.read(notes.list_notes, vault, bank, bytes(20), None)} == {old, new}
+    vault.keys.write(lambda keys: keys.execute(text("UPDATE key_database SET format = format + 1")))
+    with pytest.raises(OperationalError, match=r"key database .* newer release"):
+        await prepare_databases(books)
+
+
+async def test_several_services_migrate_one_database_at_once(server, tmp_path):
+    url, genesis = server.create_database(), build_random_ledger(1, 0, 0, 2).genesis
+    settings = SimpleNamespace(database=url, people_keys="")
+
+    async def start():
+        database = open_database(url)
+        with closing(open_vault(settings, tmp_path / "books.toml")) as vault:
+            await prepare_databases(Books(database, genesis, vault=vault))
+            await database.close()
+            return vault.cipher_for_identifiers.fingerprint
+
+    assert len(set(await asyncio.gather(start(), start(), start()))) == 1
 
 
 async def test_notes_support_largest_participant_id(database, vault):
