@@ -2,6 +2,7 @@
 
 import ipaddress
 import re
+import socket
 from dataclasses import dataclass
 from typing import Final, Self
 
@@ -61,3 +62,25 @@ def is_ip_address(host: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+def has_local_address(address: str) -> bool:
+    """Return whether this machine can listen on an IP address."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET) as probe:
+            probe.bind((address, 0))
+    except OSError:
+        return False
+    return True
+
+
+def find_loopback() -> str:
+    """Return 127.0.0.1, or ::1 on a machine that has only IPv6."""
+    return "::1" if not has_local_address("127.0.0.1") and has_local_address("::1") else "127.0.0.1"
+
+
+def to_local_host(listen_host: str) -> str:
+    """Return the host at which this machine reaches a server that listens on `listen_host`."""
+    if listen_host == "0.0.0.0":  # noqa: S104  # not bound here
+        return "127.0.0.1"
+    return find_loopback() if listen_host in ("::", "127.0.0.1") else listen_host

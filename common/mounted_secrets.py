@@ -5,6 +5,7 @@ that: Kubernetes mounts secrets read-only, owned by root and behind symbolic lin
 """
 
 import os
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -29,3 +30,14 @@ def is_mounted_secret(path: Path) -> bool:
     )
     forbidden_permissions = 0o022 if in_kubernetes_volume else 0o027
     return not file_stat.st_mode & forbidden_permissions
+
+
+def suggest_private_mode(path: Path) -> str:
+    """Return advice on how to make a key file inaccessible to other users."""
+    with suppress(OSError):
+        if os.statvfs(path).f_flag & os.ST_RDONLY:
+            return (
+                "its file system is read-only, so mount the secret with mode 0400 for this user, "
+                "or with mode 0440 for root and this user's group"
+            )
+    return f"chmod 600 {path}"

@@ -207,6 +207,8 @@ def hsm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     tokens.create_token("bank")
     for name, value in tokens.environment.items():
         monkeypatch.setenv(name, value)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "hsm/state"))
+    monkeypatch.delenv("STATE_DIRECTORY", raising=False)
     with pkcs11_session.TOKEN_LOCK:
         pkcs11.lib(str(softhsm.MODULE)).reinitialize()  # forget an earlier test's tokens
     return tokens

@@ -26,8 +26,10 @@ from tallystick.cli.onboarding.node_setup import (
 )
 from tallystick.cli.onboarding.token_issuers import check_token_sources
 from tallystick.cli.wallet_support.wallet_factory import read_password, read_secret
+from tallystick.common.address import find_loopback
 from tallystick.common.key_source import KeySource, parse_key_source
-from tallystick.network.pkcs11_signing import ED25519, LOGIN_TIMEOUT_S, TokenSigningKey
+from tallystick.network.pkcs11_session import LOGIN_TIMEOUT_S
+from tallystick.network.pkcs11_signing import ED25519, TokenSigningKey
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId, TxDigest
@@ -44,7 +46,7 @@ from tallystick.wallet.transport.descriptor_file import read_descriptor
 
 KeySigner = LocalSigner | ExternalSigner
 
-LOOPBACK: Final = "127.0.0.1"
+LOOPBACK: Final = find_loopback()
 _SETTINGS_FILE: Final = "party.json"
 _DESCRIPTOR_FILE: Final = "descriptor.json"
 

@@ -87,6 +87,7 @@ class Service:
             "capabilities": "CAP_NET_BIND_SERVICE" if binds_privileged_port else "",
             # In its own user namespace, a process cannot bind the host's privileged ports.
             "own_users": "no" if binds_privileged_port else "yes",
+            "state": f"tallystick-hsm/{self.unit}" if self.uses_pkcs11 else "",
             "alone": "no" if self.uses_pkcs11 else "yes",
             "denied_calls": "@privileged" if self.lowers_priority else "@privileged @resources",
         }

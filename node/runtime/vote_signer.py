@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import (
 from nacl.bindings import crypto_sign, crypto_sign_BYTES, crypto_sign_seed_keypair
 
 from tallystick.common.atomic_files import create_private_file
-from tallystick.common.mounted_secrets import is_mounted_secret
+from tallystick.common.mounted_secrets import is_mounted_secret, suggest_private_mode
 from tallystick.network.wire.errors import InvariantError, OperationalError
 from tallystick.network.wire.ids import NodeId
 
@@ -110,8 +110,8 @@ def read_private_file(path: Path) -> bytes:
         if file_stat.st_mode & 0o077:
             raise OperationalError(
                 f"the key file {path} is accessible to other users (mode "
-                f"{file_stat.st_mode & 0o777:04o}). Run: chmod 600 {path}. If the file system does "
-                "not support permissions (a USB drive, a Windows share), move the file or "
+                f"{file_stat.st_mode & 0o777:04o}): {suggest_private_mode(path)}. If the file "
+                "system does not support permissions (a USB drive, a Windows share), move the file or "
                 "mount it with -o umask=077,uid=USER"
             )
         if file_stat.st_uid != os.geteuid():

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from tallystick.common.atomic_files import write_output
-from tallystick.common.mounted_secrets import is_mounted_secret
+from tallystick.common.mounted_secrets import is_mounted_secret, suggest_private_mode
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.key_encryption_key import KEY_BYTES, InMemoryKey, KeyEncryptionKey
 
@@ -92,7 +92,7 @@ def _read_key_file(path: Path) -> bytes:
     mode = stat.S_IMODE(file_stat.st_mode)
     if mode & 0o077 and not is_mounted_secret(path):
         file_system = find_file_system_type(file_stat.st_dev, _read_mountinfo())
-        advice = f"chmod 600 {path}"
+        advice = suggest_private_mode(path)
         if file_system in _FILE_SYSTEMS_WITHOUT_MODES:
             advice = (
                 f"its file system ({file_system}) does not support file permissions, so move the "

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from tallystick.common.key_source import ExternalKey
-from tallystick.network.pkcs11_session import TokenSession, TokenUri, describe_error
+from tallystick.network.pkcs11_session import TokenSession, TokenUri
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.key_encryption_key import KEY_BYTES, derive_key_id
 
@@ -28,48 +28,22 @@ class TokenKey:
         """Open the key identified by a PKCS#11 URI. Raises `OperationalError` on failure."""
         self.source = source
         self.id = ""
-        self._session = TokenSession(TokenUri.parse(ExternalKey(source, folder)), self._find_key)
+        uri = TokenUri.parse(ExternalKey(source, folder))
+        uri.check_type("secret-key")
+        self._session = TokenSession(uri, self._find_key)
         self._session.call(lambda _session, _key: None)
 
     def wrap(self, key: bytes) -> bytes:
-        import pkcs11
-
-        try:
-            return self._session.call(partial(_wrap_in_token, value=key))
-        except pkcs11.PKCS11Error as error:
-            raise OperationalError(
-                f"the PKCS#11 token cannot wrap (encrypt) a key with {self.source}: "
-                f"{describe_error(error)}"
-            ) from error
+        return self._session.call(partial(_wrap_in_token, value=key))
 
     def unwrap(self, wrapped: bytes) -> bytes | None:
-        import pkcs11
-
-        try:
-            value = self._session.call(partial(_unwrap_in_token, wrapped=wrapped))
-        except (
-            pkcs11.exceptions.WrappedKeyInvalid,
-            pkcs11.exceptions.WrappedKeyLenRange,
-            pkcs11.exceptions.GeneralError,  # SoftHSM's answer to a wrong key
-            pkcs11.exceptions.FunctionFailed,
-            pkcs11.exceptions.EncryptedDataInvalid,
-        ):
-            return None
-        except pkcs11.PKCS11Error as error:
-            raise OperationalError(
-                f"the PKCS#11 token cannot unwrap (decrypt) a key with {self.source}: "
-                f"{describe_error(error)}"
-            ) from error
-        return value if len(value) == KEY_BYTES else None
+        return self._session.call(partial(_try_unwrap, wrapped=wrapped))
 
     def _find_key(self, session: Any) -> Any:
         """Return the key in a new session. Raises `OperationalError` if the label now refers to a
         different key, because anything wrapped with that key could not be recovered.
         """
-        import pkcs11
-
-        label = self._session.uri.label
-        key = session.get_key(object_class=pkcs11.ObjectClass.SECRET_KEY, label=label)
+        key = self._session.uri.find_key(session, "SECRET_KEY")
         key_id = derive_key_id(partial(_wrap_in_token, session, key))
         if self.id not in ("", key_id):
             raise OperationalError(
@@ -95,7 +69,26 @@ def _wrap_in_token(session: Any, wrapping_key: Any, value: bytes) -> bytes:
     return wrapped
 
 
-def _unwrap_in_token(_session: Any, wrapping_key: Any, wrapped: bytes) -> bytes:
+def _try_unwrap(session: Any, wrapping_key: Any, wrapped: bytes) -> bytes | None:
+    """Return the unwrapped key, or None if another key has wrapped it."""
+    import pkcs11
+
+    try:
+        value = _unwrap_in_token(wrapping_key, wrapped)
+    except (
+        pkcs11.WrappedKeyInvalid,
+        pkcs11.WrappedKeyLenRange,
+        pkcs11.GeneralError,  # SoftHSM's answer to a wrong key
+        pkcs11.FunctionFailed,
+        pkcs11.EncryptedDataInvalid,
+    ):
+        # A lost session can cause the same errors, and then fails this round trip too.
+        _unwrap_in_token(wrapping_key, _wrap_in_token(session, wrapping_key, bytes(KEY_BYTES)))
+        return None
+    return value if len(value) == KEY_BYTES else None
+
+
+def _unwrap_in_token(wrapping_key: Any, wrapped: bytes) -> bytes:
     import pkcs11
 
     template = {

@@ -41,6 +41,7 @@ IGNORED_SETTINGS = {
     "Restart",
     "RestartSec",
     "RestartPreventExitStatus",  # services are never restarted
+    "StateDirectory",  # only a service with an HSM has one
     # control groups are left to the host
     "MemoryHigh",
     "MemoryMax",

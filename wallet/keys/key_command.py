@@ -9,6 +9,7 @@ import base64
 import os
 import re
 import shlex
+import shutil
 import signal
 import subprocess
 import tempfile
@@ -47,7 +48,9 @@ def run_key_command(key: ExternalKey, action: str, digest: bytes, timeout_s: flo
                 start_new_session=True,
             )
         except OSError as error:
-            raise OperationalError(f"cannot run {key}: {error.strerror}") from None
+            raise OperationalError(
+                f"cannot run {key}: {_explain_start_error(key, error)}"
+            ) from None
         try:
             input_line = f"{digest.hex()}\n".encode() if digest else b""
             process.communicate(input_line, timeout_s)
@@ -59,7 +62,10 @@ def run_key_command(key: ExternalKey, action: str, digest: bytes, timeout_s: flo
                     os.killpg(process.pid, signal.SIGKILL)
                 process.wait()
         stream = errors if process.returncode else output
-        stream.seek(0)
+        # The cause of a failure is at the end of the error output.
+        stream.seek(
+            max(0, stream.seek(0, os.SEEK_END) - OUTPUT_BYTES_MAX) if process.returncode else 0
+        )
         text = stream.read(OUTPUT_BYTES_MAX).decode("utf-8-sig", "replace")
     if process.returncode:
         single_line = " ".join(text.split())
@@ -73,6 +79,17 @@ def run_key_command(key: ExternalKey, action: str, digest: bytes, timeout_s: flo
         raise OperationalError(
             f"{key} must print only hex, base64 or PEM when it is called with `{action}`"
         ) from None
+
+
+def _explain_start_error(key: ExternalKey, error: OSError) -> str:
+    program = _split_command(key)[0]
+    path = key.folder / (program if "/" in program else shutil.which(program) or "")
+    if isinstance(error, FileNotFoundError):
+        with suppress(OSError), path.open("rb") as file:
+            if file.readline(OUTPUT_BYTES_MAX).endswith(b"\r\n"):
+                return "the script has Windows line endings (CRLF); convert them to LF"
+            return "the interpreter that its first line names does not exist"
+    return str(error.strerror)
 
 
 def _split_command(key: ExternalKey) -> list[str]:

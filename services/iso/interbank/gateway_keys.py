@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Meta, Struct
 
 from tallystick.common.atomic_files import write_output
-from tallystick.common.mounted_secrets import is_mounted_secret
+from tallystick.common.mounted_secrets import is_mounted_secret, suggest_private_mode
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.transactions import Bytes32, TimeMs
@@ -90,7 +90,9 @@ def _read_key_file(path: Path) -> _KeyFile:
             mode = os.fstat(file.fileno()).st_mode
             content = file.read(FILE_BYTES_MAX + 1)
         if mode & 0o077 and not is_mounted_secret(path):
-            raise OperationalError(f"{path} is accessible to other users; run: chmod 600 {path}")
+            raise OperationalError(
+                f"{path} is accessible to other users: {suggest_private_mode(path)}"
+            )
         return json_codec.from_json(content, _KeyFile, FILE_BYTES_MAX)
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None

@@ -13,7 +13,7 @@ from tallystick.services.iso.interbank.gateway_keys import add_key_pair
 from tests.e2e.container_image import project_secrets
 
 READ_KEYS = """
-import sys
+import os, sys
 from pathlib import Path
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.runtime import vote_signer
@@ -29,7 +29,9 @@ for folder in sorted(Path(sys.argv[1]).iterdir()):
     for name, read in readers.items():
         try:
             read(folder / name)
-        except OperationalError:
+        except OperationalError as error:
+            if folder.name == "public":
+                assert ("chmod" in str(error)) == os.access(folder, os.W_OK), error
             continue
         print(folder.name, name)
 """

@@ -153,6 +153,7 @@ def test_command_output_is_normalized(tmp_path: Path, public_key: str, signature
     [
         (f"echo {LocalSigner(bytes(31) + b'8').sign(DIGEST).hex()}", "signed with another key"),
         ("echo AccessDenied >&2; exit 3", "exit code 3: AccessDenied"),
+        ("seq 5000 >&2; echo Expired >&2; exit 3", "5000 Expired"),
         ("echo '{}'", "must print only hex, base64 or PEM"),
         ("true", "must print only hex, base64 or PEM"),
     ],
@@ -219,3 +220,11 @@ def test_secret_in_a_key_source_is_never_shown(source: str) -> None:
         open_signer(source)
     assert "s3cret" not in f"{error.value} {parse_key_source(source)!r}"
     assert "s3cret" not in str(parse_key_source(source))
+
+
+def test_script_with_windows_line_endings_gives_clear_error(tmp_path: Path) -> None:
+    script = tmp_path / "sign"
+    script.write_bytes(b"#!/bin/sh\r\necho\r\n")
+    script.chmod(0o700)
+    with pytest.raises(SignerUnavailable, match="CRLF"):
+        open_signer(f"command:{script}")
