@@ -9,6 +9,7 @@ import asyncio
 import errno
 import json
 import os
+import re
 import socket
 import ssl
 import threading
@@ -31,6 +32,7 @@ RESPONSE_BYTES_MAX: Final = 256 * 1024
 """The maximum response size. 64 large RSA keys with certificates need half of it."""
 REQUEST_TIMEOUT_S: Final = 5.0
 """The timeout for one request, from DNS lookup to the last byte."""
+PROXY_VARIABLE: Final = "TALLYSTICK_ISSUER_PROXY"
 ERROR_CHARS_MAX: Final = 300
 """The maximum number of characters quoted from an identity provider's error response."""
 
@@ -83,12 +85,17 @@ class Issuer:
         url: str,
         authority: Path | None = None,
         certificate: tuple[Path, Path] | None = None,
+        *,
+        proxy: str = "",
+        internal_url: str = "",
     ) -> None:
         """Create a client for the provider whose tokens have `url` as their `iss` claim.
 
         `authority` is a PEM file of trusted CA certificates, or None for the system's.
-        `certificate` is the client certificate and key that tokens are bound to. Raises
-        `OperationalError` if `url` is not a valid HTTPS URL.
+        `certificate` is the client certificate and key that tokens are bound to. `proxy` is an
+        HTTP proxy to tunnel through, by default the one in `PROXY_VARIABLE`. `internal_url` is
+        where this machine reaches `url`, if that differs. Raises `OperationalError` if a URL is
+        invalid.
         """
         self.url = url
         self._authority = authority
@@ -100,6 +107,15 @@ class Issuer:
         response.
         """
         _check_https_url(url, "the issuer")
+        _check_https_url(internal_url or url, "internal_url")
+        self._proxy = proxy or os.environ.get(PROXY_VARIABLE, "").strip()
+        if self._proxy and not re.fullmatch(r"http://([^\s/]+@)?[^\s/@]+/?", self._proxy):
+            raise OperationalError(f"proxy and {PROXY_VARIABLE} must be http://HOST:PORT")
+        self._bases = url.rstrip("/"), (internal_url or url).rstrip("/")
+        """The public and the internal URL prefix: only the origins, if their paths are equal."""
+        public, internal = map(urlsplit, self._bases)
+        if public.path == internal.path:
+            self._bases = f"https://{public.netloc}", f"https://{internal.netloc}"
 
     async def discover_endpoints(self) -> ProviderEndpoints:
         """Fetch the provider's discovery document and return its endpoints.
@@ -122,6 +138,9 @@ class Issuer:
             "sign_in": _read_endpoint_url(document, "authorization_endpoint", url),
             "sign_out": _read_endpoint_url(document, "end_session_endpoint", url),
         }
+        public, internal = self._bases
+        for name in ("sign_in", "sign_out"):  # these are for browsers
+            urls[name] = _replace_base(urls[name], internal, public)
         if not urls["keys"]:
             raise OperationalError(f"the discovery document at {url} has no jwks_uri")
         self.endpoints = ProviderEndpoints(
@@ -174,6 +193,7 @@ class Issuer:
         self, url: str, body: bytes | None = None, headers: Mapping[str, str] | None = None
     ) -> bytes:
         """Send a GET, or a form POST if `body` is given, and return the body of a 200 response."""
+        url = _replace_base(url, *self._bases)
         request_headers = {"Accept": "application/json", **(headers or {})}
         if body is not None:
             request_headers["Content-Type"] = "application/x-www-form-urlencoded"
@@ -195,6 +215,7 @@ class Issuer:
                     data=body,
                     headers=request_headers,
                     allow_redirects=False,
+                    proxy=self._proxy or None,
                 ) as response,
             ):
                 response_body = await _read_body(response.content, url)
@@ -322,6 +343,11 @@ def _read_endpoint_url(document: Mapping[str, object], field: str, source: str) 
     return url
 
 
+def _replace_base(url: str, old: str, new: str) -> str:
+    is_nested = new.startswith(f"{old}/") and url.startswith(f"{new}/")
+    return new + url.removeprefix(old) if url.startswith(f"{old}/") and not is_nested else url
+
+
 def _check_https_url(url: str, label: str) -> None:
     try:
         parts = urlsplit(url)
@@ -351,6 +377,12 @@ def _sanitize_text(value: object) -> str:
 def _describe_error(error: BaseException) -> str:
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         return f"the server's certificate is not trusted: {error.certificate_error}"
+    if isinstance(error, aiohttp.ClientHttpProxyError):  # its text may have the proxy's password
+        return f"the proxy refused the connection with HTTP {error.status}"
+    if isinstance(error, aiohttp.ClientProxyConnectionError):
+        return f"cannot connect to the proxy: {_describe_error(error.os_error)}"
+    if isinstance(error, aiohttp.InvalidURL):
+        return "this URL or the proxy's is invalid"
     cause = getattr(error, "os_error", None) or error
     if isinstance(cause, OSError) and not isinstance(cause, ssl.SSLError) and cause.errno:
         is_os_errno = cause.errno in errno.errorcode  # DNS errors use their own error numbers

@@ -7,7 +7,7 @@ in `server.auth.tokens`, and browser login in `services.books.web`.
 
 import tomllib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -39,6 +39,8 @@ _FIELDS: Final = frozenset(
         "scope_claims",
         "keys",
         "revoked",
+        "proxy",
+        "internal_url",
     }
 )
 _LOGIN_FIELDS: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
@@ -85,19 +87,23 @@ class IdentityProviderConfig:
     """Claims that may contain the scopes. The first one present in a token is used."""
     keys: str = ""
     """The provider's key set (JWKS). If set, the provider is never contacted."""
+    proxy: str = field(default="", repr=False)
+    """The HTTP proxy through which the provider is reached. It may contain a password."""
+    internal_url: str = ""
+    """Where this server reaches `url`, if that differs."""
 
     def create_client(self) -> Issuer:
         """Return an OpenID Connect client for this provider."""
-        return Issuer(self.url, self.authority)
+        return Issuer(self.url, self.authority, proxy=self.proxy, internal_url=self.internal_url)
 
 
 def load_issuers(path: Path) -> tuple[IdentityProviderConfig, ...]:
     """Load the identity providers from a TOML file.
 
     Each `[[issuer]]` table has `name`, `url`, `participant` and `scopes`, and optionally
-    `authority`, `certificates`, `audience`, `scope_claims`, `keys`, `revoked` and
-    `[issuer.people]`. Raises `ValueError` if the file is invalid and `OSError` if it cannot be
-    read.
+    `authority`, `certificates`, `audience`, `scope_claims`, `keys`, `revoked`, `proxy`,
+    `internal_url` and `[issuer.people]`. Raises `ValueError` if the file is invalid and `OSError`
+    if it cannot be read.
     """
     try:
         document = tomllib.loads(path.read_bytes().decode("utf-8-sig"))
@@ -115,9 +121,9 @@ def load_issuers(path: Path) -> tuple[IdentityProviderConfig, ...]:
         _parse_provider(entry, path.parent, f"{path}: issuer {index}")
         for index, entry in enumerate(entries)
     )
-    for field in ("name", "url"):
-        if len({getattr(provider, field) for provider in providers}) != len(providers):
-            raise ValueError(f"{path}: two issuers have the same {field}")
+    for key in ("name", "url"):
+        if len({getattr(provider, key) for provider in providers}) != len(providers):
+            raise ValueError(f"{path}: two issuers have the same {key}")
     return providers
 
 
@@ -161,6 +167,11 @@ def _parse_provider(
     provider = IdentityProviderConfig(
         name, url, permissions, authority, certificates, login, audience, scope_claims, fixed_keys
     )
+    proxy, internal_url = (
+        _require_string(entry, key, context) if key in entry else ""
+        for key in ("proxy", "internal_url")
+    )
+    provider = replace(provider, proxy=proxy, internal_url=internal_url)
     try:
         provider.create_client()  # creating a client validates the settings
     except OperationalError as error:

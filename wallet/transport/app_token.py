@@ -28,7 +28,17 @@ RENEW_FRACTION: Final = 0.2
 RETRY_INTERVAL_S: Final = 5.0
 """Seconds between attempts to renew a token that is still valid."""
 _FIELDS: Final = frozenset(
-    {"issuer", "client", "secret", "authority", "certificate", "key", "scope"}
+    {
+        "issuer",
+        "client",
+        "secret",
+        "authority",
+        "certificate",
+        "key",
+        "scope",
+        "proxy",
+        "internal_url",
+    }
 )
 
 
@@ -46,6 +56,8 @@ class AppToken:
         certificate: tuple[Path, Path] | None = None,
         scope: str = "",
         clock_s: Callable[[], float] = time.monotonic,
+        proxy: str = "",
+        internal_url: str = "",
     ) -> None:
         """Configure the client credentials. No request is made until a token is needed.
 
@@ -60,6 +72,9 @@ class AppToken:
                 tokens to a certificate.
             scope: Space-separated scopes to request, for a provider that grants none by default.
             clock_s: A monotonic clock in seconds, for tests.
+            proxy: An HTTP proxy, as `http://HOST:PORT`. Defaults to the environment variable
+                `TALLYSTICK_ISSUER_PROXY`.
+            internal_url: The URL at which this machine reaches `issuer`, if that differs.
         """
         import asyncio
 
@@ -69,6 +84,7 @@ class AppToken:
         self.certificate = certificate
         self._secret = secret
         self._authority = authority
+        self._proxy, self._internal_url = proxy, internal_url
         self._clock_s = clock_s
         self._issuer_client: Issuer | None = None
         self._grant: TokenResponse | None = None
@@ -80,8 +96,8 @@ class AppToken:
         """Load client credentials from a TOML file.
 
         The file must set `issuer`, `client`, and either `secret` or both `certificate` and `key`.
-        `authority` and `scope` are optional. `secret`, `certificate`, `key` and `authority` are
-        file paths, relative to the TOML file.
+        `authority`, `scope`, `proxy` and `internal_url` are optional. `secret`, `certificate`,
+        `key` and `authority` are file paths, relative to the TOML file.
 
         Args:
             path: The path of the TOML file.
@@ -129,6 +145,8 @@ class AppToken:
             authority=files.get("authority"),
             certificate=certificate_and_key,
             scope=settings.get("scope", ""),
+            proxy=settings.get("proxy", ""),
+            internal_url=settings.get("internal_url", ""),
         )
 
     def _settings(self) -> tuple[object, ...]:
@@ -139,6 +157,8 @@ class AppToken:
             self._authority,
             self.certificate,
             self.scope,
+            self._proxy,
+            self._internal_url,
         )
 
     def __eq__(self, other: object) -> bool:
@@ -195,7 +215,13 @@ class AppToken:
         from tallystick.network.openid_client import Client, Issuer
 
         if self._issuer_client is None:
-            self._issuer_client = Issuer(self.issuer, self._authority, self.certificate)
+            self._issuer_client = Issuer(
+                self.issuer,
+                self._authority,
+                self.certificate,
+                proxy=self._proxy,
+                internal_url=self._internal_url,
+            )
         form = {"grant_type": "client_credentials"}
         if self.scope:
             form["scope"] = self.scope
