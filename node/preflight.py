@@ -7,10 +7,11 @@ itself, and `node.composition` assembles the node.
 """
 
 import os
-import socket
 from pathlib import Path
 from typing import Final
 
+from tallystick.common.address import HostPort
+from tallystick.network.transport.listen_socket import bind_socket, resolve_listen_host
 from tallystick.network.transport.peer import Peer
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -106,11 +107,13 @@ def check_listen_address(host: str, port: int) -> None:
     """Check that this machine has the address `host` and that `port` is free."""
     if port == 0:
         return
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        socket.create_server((host, port), family=family).close()
+        for address in resolve_listen_host(host):
+            bind_socket(address, port).close()
     except OSError as error:
-        raise OperationalError(f"cannot listen on {host}:{port}: {error.strerror}") from None
+        raise OperationalError(
+            f"cannot listen on {HostPort(host, port)}: {error.strerror}"
+        ) from None
 
 
 def check_writable(path: Path, description: str) -> None:

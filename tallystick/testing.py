@@ -18,7 +18,6 @@ soon as you get it. Only the fixtures require pytest.
 
 import itertools
 import os
-import socket
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -30,7 +29,9 @@ from typing import TYPE_CHECKING
 from tallystick.cli.bootstrap import network_runner
 from tallystick.cli.bootstrap.network_init import DEFAULT_PARAMETERS, NetworkPlan, create_network
 from tallystick.cli.bootstrap.network_runner import NetworkRunner, limit_logging_to_errors
+from tallystick.common.address import find_loopback
 from tallystick.common.clock import unix_ms
+from tallystick.network.transport.listen_socket import bind_socket
 from tallystick.network.wire.genesis import EngineName, Parameters
 
 MEMBERS = 4
@@ -175,10 +176,8 @@ def _worker_ports() -> range:
 
 
 def _is_port_free(port: int) -> bool:
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind(("127.0.0.1", port))
-        except OSError:
-            return False
+    try:
+        bind_socket(find_loopback(), port).close()
+    except OSError:
+        return False
     return True

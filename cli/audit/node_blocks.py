@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from tallystick.cli.operator_support.node_client import NodeClient
+from tallystick.common.address import HostPort
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange, BlockRangeResponse
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
@@ -79,7 +80,7 @@ class ChainedBlockSource:
 
 
 def _describe_node(node: NodeClient) -> str:
-    return f"the node at {node.host}:{node.port}"
+    return f"the node at {HostPort(node.host, node.port)}"
 
 
 def _read_blocks_with_retry(node: NodeClient, height: int) -> bytes:

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 from tallystick.cli.bank.layout import BankFolder
 from tallystick.cli.bank.settings import InstanceSettings
-from tallystick.common.address import HostPort
+from tallystick.common.address import HostPort, to_local_host
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import load_config as load_node
@@ -36,7 +36,7 @@ RUN_FOLDER: Final = "run"
 """The subfolder with the logs and the lock of `bank run`, and the record of the last backup."""
 
 PROBE_TIMEOUT_S: Final = 10.0
-_LOOPBACK_FOR_WILDCARD: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  # never bound
+_WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104  # never bound
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,7 @@ class BankService:
         """Return the reasons why the service is not ready, or None if it does not respond."""
         if self.listen is None:
             return None
-        host = _LOOPBACK_FOR_WILDCARD.get(self.listen.host, self.listen.host)
+        host = to_local_host(self.listen.host)
         try:
             document = json.loads(self._request_readiness(host, self.listen.port))
             if document["ready"]:
@@ -131,8 +131,7 @@ def find_addresses(services: Mapping[str, BankService]) -> dict[str, str | None]
         public_host = urlsplit(decode_descriptor(gateway.card.read_bytes()).url).hostname
 
     def format_url(address: HostPort, path: str) -> str:
-        loopback = _LOOPBACK_FOR_WILDCARD.get(address.host)
-        host = address.host if loopback is None else public_host or loopback
+        host = (address.host in _WILDCARDS and public_host) or to_local_host(address.host)
         return f"https://{HostPort(host, address.port)}{path}"
 
     hub = format_url(HostPort.parse(gateway.listen), "/v1/iso20022") if gateway.listen else None

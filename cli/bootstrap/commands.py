@@ -18,6 +18,7 @@ from tallystick.cli.operator_support.output import (
     format_error,
     print_result,
 )
+from tallystick.common.address import format_url_host
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds
@@ -193,8 +194,11 @@ def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_js
         "members": validator_names,
         "observers": ["regulator"],
         "participants": [entry.name for entry in network.genesis.participants],
-        "books": f"https://{plan.host}:{plan.books_port}",
-        "api": [f"https://{plan.host}:{plan.api_port(index)}" for index in range(validator_count)],
+        "books": f"https://{format_url_host(plan.host)}:{plan.books_port}",
+        "api": [
+            f"https://{format_url_host(plan.host)}:{plan.api_port(index)}"
+            for index in range(validator_count)
+        ],
     }
     kind = "confidential network" if plan.confidential else "network"
     print_result(

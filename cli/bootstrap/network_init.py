@@ -9,7 +9,7 @@ module chooses names, ids, ports and default limits. The command line is in
 import json
 import secrets
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from string import ascii_lowercase
 from typing import Final
@@ -24,6 +24,7 @@ from tallystick.cli.bootstrap.tokens import (
     write_supervisor_issuers,
 )
 from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
+from tallystick.common.address import find_loopback, format_url_host
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
@@ -110,7 +111,7 @@ class NetworkPlan:
     """
     base_port: int = 7600
     name: str = "tallystick"
-    host: str = "127.0.0.1"
+    host: str = field(default_factory=find_loopback)
     parameters: Parameters = DEFAULT_PARAMETERS
     rules: tuple[RuleEntry, ...] | None = None
     """None means `LIMITS_MINOR` for every asset."""
@@ -337,7 +338,7 @@ def _render_network_file(
         {
             "node": member.id,
             "name": member.name,
-            "url": f"https://{plan.host}:{plan.api_port(index)}",
+            "url": f"https://{format_url_host(plan.host)}:{plan.api_port(index)}",
             "tls_key_hash": member.keys.tls_key_hash.hex(),
             "certificate": f"nodes/{member.name}/keys/tls.crt",
         }
@@ -346,7 +347,7 @@ def _render_network_file(
     observer = {
         "node": OBSERVER,
         "name": REGULATOR,
-        "url": f"https://{plan.host}:{plan.api_port(plan.members)}",
+        "url": f"https://{format_url_host(plan.host)}:{plan.api_port(plan.members)}",
         "tls_key_hash": network.observer_key_hash.hex(),
         "certificate": f"observers/{REGULATOR}/keys/tls.crt",
     }

@@ -18,6 +18,7 @@ from tallystick.cli.doctor.findings import (
     ok_finding,
     warning_finding,
 )
+from tallystick.common.address import HostPort, to_local_host
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.compliance.screening.hits import requires_dual_approval_to_clear
@@ -140,9 +141,11 @@ class _BankChecks:
         listen = self._config.listen
         timeout = aiohttp.ClientTimeout(total=READYZ_TIMEOUT_S)
         try:
+            address = HostPort.parse(listen)
+            local_address = HostPort(to_local_host(address.host), address.port)
             async with (
                 aiohttp.ClientSession(timeout=timeout) as session,
-                session.get(f"http://{listen}/readyz", allow_redirects=False) as response,
+                session.get(f"http://{local_address}/readyz", allow_redirects=False) as response,
             ):
                 readiness = msgspec.json.decode(await response.read(), type=_Readiness)
         except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError):

@@ -26,6 +26,7 @@ from tallystick.cli.doctor.findings import (
 from tallystick.cli.doctor.peers import diagnose_peers
 from tallystick.cli.doctor.service_user import NodeCheckResult, run_check_as_user
 from tallystick.cli.operator_support.node_request import query_node
+from tallystick.common.address import HostPort
 from tallystick.common.mounted_secrets import is_mounted_secret
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import NodeId
@@ -189,7 +190,9 @@ def _get_user_name(uid: int) -> str:
 def _node_check_to_findings(settings: NodeConfig, result: NodeCheckResult) -> Iterator[Finding]:
     """Convert the result of `node check` into findings, naming the process that occupies a port."""
     addresses = [(settings.peer_host, settings.peer_port), (settings.api_host, settings.api_port)]
-    ports_by_prefix = {f"cannot listen on {host}:{port}:": port for host, port in addresses}
+    ports_by_prefix = {
+        f"cannot listen on {HostPort(host, port)}:": port for host, port in addresses
+    }
     for message in result.startup_errors:
         prefix = next((prefix for prefix in ports_by_prefix if message.startswith(prefix)), None)
         process = "" if prefix is None else find_listening_process(ports_by_prefix[prefix])

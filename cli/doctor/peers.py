@@ -21,6 +21,7 @@ from tallystick.cli.doctor.findings import (
     unchecked_finding,
     warning_finding,
 )
+from tallystick.common.address import HostPort
 from tallystick.network.handshake import should_dial
 from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH
 from tallystick.network.transport.https_client import BadHttpResponse, HttpsClient
@@ -58,7 +59,7 @@ class _PeerResponse:
 def _check_peer(node_id: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Finding:
     """Connect to one peer and return the finding."""
     subject = f"peer {peer.name}"
-    address = f"{peer.host}:{peer.port}"
+    address = str(HostPort(peer.host, peer.port))
     try:
         response = _probe_peer(identity, peer)
     except (OSError, OperationalError) as error:

@@ -13,6 +13,7 @@ from tallystick.cli.edge.nginx import Site
 from tallystick.cli.edge.proxy_plan import build_haproxy_plan, build_nginx_plan
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result, print_text
+from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -126,7 +127,7 @@ def nginx(
     plan = build_nginx_plan(network, site, ca_bundle, bank)
     write_output(ca_bundle, plan.certificates)
     write_output(out, plan.text.encode())
-    url = f"https://{name}:{site.listen.port}/"
+    url = f"https://{HostPort(name, site.listen.port)}/"
     print_result(
         as_json,
         {"file": str(out), "address": url},

@@ -151,7 +151,9 @@ def _compute_connection_limit(service: Service) -> int:
 def _render_service(service: Service) -> str:
     name = service.name
     text = _FRONTEND.format(
-        name=name, listen=service.listen, connections=_compute_connection_limit(service)
+        name=name,
+        listen=f"{service.listen} v4v6" if service.listen.host == "::" else service.listen,
+        connections=_compute_connection_limit(service),
     )
     if not service.has_health_endpoints:
         return text + f"    default_backend {name}\n" + _render_backend(service, name, "")

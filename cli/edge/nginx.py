@@ -143,7 +143,7 @@ def render_nginx_config(
     return _CONFIG_TEMPLATE.format(
         servers=servers,
         headers=headers,
-        listen=site.listen,
+        listen=f"{site.listen} ipv6only=off" if site.listen.host == "::" else site.listen,
         name=site.name,
         cache=quote_path(site.cache),
         log=quote_path(site.log),

@@ -297,6 +297,7 @@ def hand_over(
 
 def _fail_unreachable(settings: NodeConfig, error: Exception) -> NoReturn:
     fail(
-        f"no response from {settings.name} at {settings.api_host}:{settings.api_port}: {error}. "
+        f"no response from {settings.name} at {HostPort(settings.api_host, settings.api_port)}: "
+        f"{error}. "
         "Is it running? If it halted, `tallystick why-stalled` shows why"
     )

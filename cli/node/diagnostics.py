@@ -16,6 +16,7 @@ from tallystick.cli.operator_support.node_request import (
 )
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.network.proofs.equivocation_file import evidence_from_document, evidence_to_bytes
 from tallystick.network.wire.errors import Refused
@@ -117,7 +118,7 @@ def _fail_no_response(settings: NodeConfig, error: Exception) -> NoReturn:
     """Exit with an error because the node does not respond, including its last halt diagnosis if
     there is one.
     """
-    address = f"{settings.api_host}:{settings.api_port}"
+    address = HostPort(settings.api_host, settings.api_port)
     messages = [f"no response from {settings.name} at {address}: {error}"]
     diagnosis = _read_last_diagnosis(settings.data / "diagnosis")
     if diagnosis is None:

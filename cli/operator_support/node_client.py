@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from tallystick.common.address import HostPort
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.maintenance.backup_segments import BackupStreamDecoder, Row
@@ -73,7 +74,9 @@ class NodeClient:
                     raise OperationalError(f"the node refused {path}: {problem}")
                 yield response
         except OSError as error:
-            raise OperationalError(f"no response from {self.host}:{self.port}: {error}") from None
+            raise OperationalError(
+                f"no response from {HostPort(self.host, self.port)}: {error}"
+            ) from None
 
 
 def _parse_error_response(body: bytes) -> str:

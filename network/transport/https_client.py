@@ -11,6 +11,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tallystick.common.address import to_local_host
 from tallystick.network.transport.tls import NO_CHECK_TIME
 from tallystick.network.wire.client_level import LEVEL_HEADERS
 
@@ -58,7 +59,7 @@ class HttpsClient:
         authorization = {} if self.token is None else {"Authorization": f"Bearer {self.token}"}
         try:
             connection = http.client.HTTPSConnection(
-                self.host, self.port, timeout=self.timeout_s, context=self.context
+                to_local_host(self.host), self.port, timeout=self.timeout_s, context=self.context
             )
             with closing(connection):
                 all_headers = {**LEVEL_HEADERS, **authorization, **(headers or {})}

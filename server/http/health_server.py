@@ -12,7 +12,8 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.registry import Collector
 
 from tallystick.common.address import HostPort
-from tallystick.network.wire.errors import OperationalError, invariant
+from tallystick.network.transport.listen_socket import listen
+from tallystick.network.wire.errors import OperationalError, invariant, require_present
 from tallystick.server.http import common_routes
 from tallystick.server.http.readiness import (
     DRAINING,
@@ -24,6 +25,15 @@ from tallystick.server.http.route import Route, RouteTable, add_endpoints
 from tallystick.server.process.metrics import ProcessMetrics
 
 ROUTES: Final = RouteTable()
+
+
+class _Site(web.TCPSite):
+    """A site that binds its address as every other server does."""
+
+    async def start(self) -> None:
+        await web.BaseSite.start(self)
+        protocol = require_present(self._runner.server, "the runner is not set up")
+        self._server = await listen(protocol, self._host or "", self._port, backlog=self._backlog)
 
 
 class HealthServer(ABC):
@@ -80,7 +90,7 @@ class HealthServer(ABC):
         self._runner = web.AppRunner(self.app(), access_log=None)
         await self._runner.setup()
         try:
-            await web.TCPSite(self._runner, address.host, address.port).start()
+            await _Site(self._runner, address.host, address.port).start()
         except OSError as error:
             await self.stop()
             raise OperationalError(

@@ -12,6 +12,7 @@ from typing import Final
 
 from aiohttp import web
 
+from tallystick.common.address import HostPort
 from tallystick.network.transport.listen_socket import listen
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server import bounds
@@ -80,7 +81,7 @@ class ApiServer:
             )
         except OSError as error:
             raise OperationalError(
-                f"cannot listen for clients on {host}:{port}: {error.strerror}. Check whether "
+                f"cannot listen for clients on {HostPort(host, port)}: {error.strerror}. Check whether "
                 "another process uses this port"
             ) from error
         bound_port: int = self._listener.sockets[0].getsockname()[1]

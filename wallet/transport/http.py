@@ -43,7 +43,9 @@ def open_session() -> aiohttp.ClientSession:
     environment.
     """
     return aiohttp.ClientSession(
-        connector=aiohttp.TCPConnector(limit=0, enable_cleanup_closed=True),
+        # asyncio ends a stalled TLS shutdown itself. `enable_cleanup_closed` would warn on newer
+        # Python versions, and on older ones fail to abort a connection that was closed twice.
+        connector=aiohttp.TCPConnector(limit=0),
         headers={"Accept": "application/json, application/problem+json", **LEVEL_HEADERS},
         cookie_jar=aiohttp.DummyCookieJar(),
         trust_env=False,

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from tallystick.common.address import format_url_host
+from tallystick.common.address import format_url_host, to_local_host
 from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.errors import OperationalError
 
@@ -81,7 +81,7 @@ def create_books_folder(plan: BooksPlan) -> dict[str, object]:
     if plan.owner_bank:
         text += f"owner_bank = {plan.owner_bank}   # other banks cannot store data here\n"
     (plan.folder / "books.toml").write_text(text, "utf-8")
-    host = format_url_host(plan.host)
+    host = format_url_host(to_local_host(plan.host))
     entry: dict[str, object] = {
         "name": plan.name,
         "url": f"https://{host}:{plan.port}",

@@ -1,0 +1,72 @@
+"""Tests servers and their local clients in network namespaces with IPv4, IPv6 or both."""
+
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from tallystick.network.transport.listen_socket import resolve_listen_host
+
+UNSHARE = ["unshare", "--map-root-user", "--net"]
+CHECK_SERVERS = """
+import socket, sys
+from dataclasses import replace
+from pathlib import Path
+import uvloop
+from prometheus_client import CollectorRegistry
+from tallystick.cli.operator_support.node_request import query_node
+from tallystick.common.address import HostPort
+from tallystick.node.config import load_config
+from tallystick.node.preflight import check_listen_address
+from tallystick.server.http.health_server import HealthServer
+from tallystick.testing import running_network
+
+folder, loopbacks = Path(sys.argv[1]), sys.argv[2:]
+HealthServer.__abstractmethods__ = frozenset()
+
+async def check_health_server():
+    reachable = {"::": loopbacks, "127.0.0.1": loopbacks[:1], "localhost": ["localhost"]}
+    for host, addresses in reachable.items():
+        check_listen_address(host, 7000)
+        server = HealthServer(str(HostPort(host, 7000)), CollectorRegistry())
+        await server.start()
+        for address in addresses:
+            socket.create_connection((address, 7000)).close()
+        await server.stop()
+
+uvloop.run(check_health_server())
+with running_network(folder, members=2) as network:
+    network.raise_to_latest_level()  # a wallet sends transactions, and the peers order them
+    config = load_config(folder / "nodes/bank-a/node.toml")
+    assert config.api_host == loopbacks[0]
+    for host in ("::", "127.0.0.1"):
+        assert "ready" in query_node(replace(config, api_host=host), "/readyz", None)
+"""
+
+
+@pytest.mark.parametrize(
+    ("setup", "loopbacks"),
+    [
+        ("ip address del 127.0.0.1/8 dev lo", ["::1"]),
+        pytest.param("ip address del ::1/128 dev lo", ["127.0.0.1"], marks=pytest.mark.rotating),
+        pytest.param("true", ["127.0.0.1", "::1"], marks=pytest.mark.rotating),
+    ],
+    ids=["IPv6", "IPv4", "both"],
+)
+def test_servers_and_clients_use_the_available_address_families(tmp_path, setup, loopbacks):
+    probe = [*UNSHARE, "sh", "-c", "ip link set lo up && ip address del ::1/128 dev lo"]
+    if subprocess.run(probe, check=False, capture_output=True).returncode:
+        pytest.skip("cannot create a network namespace with IPv6")
+    hosts = tmp_path / "hosts"
+    hosts.write_text("127.0.0.1 localhost\n::1 localhost\n")
+    script = f'ip link set lo up && {setup} && mount --bind "$0" /etc/hosts && exec "$@"'
+    check = [sys.executable, "-c", CHECK_SERVERS, tmp_path / "net", *loopbacks]
+    command = [*UNSHARE, "--mount", "sh", "-c", script, hosts, *check]
+    process = subprocess.run(command, check=False, capture_output=True, text=True)
+    assert process.returncode == 0, process.stderr
+
+
+def test_wildcard_means_ipv4_if_the_kernel_has_no_ipv6(monkeypatch):
+    monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: False)
+    assert resolve_listen_host("::") == ["0.0.0.0"]
