@@ -8,14 +8,12 @@ from dataclasses import dataclass
 from datetime import date, datetime
 from typing import Final
 
-from tallystick.network.iso20022.header_writer import RespondingBank, build_response_header
+from tallystick.network.iso20022.header_writer import RespondingBank, build_response_file
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BusinessDayRequest
 from tallystick.network.iso20022.xml_writer import (
-    build_xml_file,
     date_element,
     datetime_element,
-    document_element,
     parent_element,
     text_element,
 )
@@ -78,10 +76,7 @@ def build_business_day_file(
         ),
         parent_element("RptOrErr", *report_elements),
     )
-    return build_xml_file(
-        build_response_header(writer, request_message.header, NAME, now, message_id),
-        document_element(NAME, content),
-    )
+    return build_response_file(writer, request_message.header, NAME, content, now, message_id)
 
 
 def _build_day_report(report: DayReport | DayError, now: datetime) -> str:

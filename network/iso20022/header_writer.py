@@ -8,7 +8,9 @@ from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.values import Agent, Header
 from tallystick.network.iso20022.xml_writer import (
     agent_element,
+    build_xml_file,
     datetime_element,
+    document_element,
     parent_element,
     text_element,
 )
@@ -64,6 +66,14 @@ def build_response_header(
         now,
         response_id,
     )
+
+
+def build_response_file(
+    responder: RespondingBank, header: Header | None, name: str, body: str, now: datetime, id_: str
+) -> bytes:
+    """Return the file of a response to a message that had this header."""
+    response_header = build_response_header(responder, header, name, now, id_)
+    return build_xml_file(response_header, document_element(name, body))
 
 
 def build_header(

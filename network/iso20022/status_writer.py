@@ -18,7 +18,7 @@ from tallystick.network.iso20022.header_writer import (
     RespondingBank,
     build_header,
     build_id_element,
-    build_response_header,
+    build_response_file,
 )
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent, Header, PaymentIds
@@ -28,7 +28,6 @@ from tallystick.network.iso20022.xml_writer import (
     build_xml_file,
     code_element,
     datetime_element,
-    document_element,
     parent_element,
     party_or_agent_element,
     text_element,
@@ -128,10 +127,7 @@ def build_payment_status_report(
         ),
     )
     name = "pacs.002.001.10"
-    return build_xml_file(
-        build_response_header(responder, message.header, name, now, response_id),
-        document_element(name, content),
-    )
+    return build_response_file(responder, message.header, name, content, now, response_id)
 
 
 def build_order_status_report(
@@ -235,10 +231,7 @@ def _build_customer_report(
         parent_element("OrgnlGrpInfAndSts", original, group),
         batch,
     )
-    return build_xml_file(
-        build_response_header(responder, message.header, name, now, response_id),
-        document_element(name, content),
-    )
+    return build_response_file(responder, message.header, name, content, now, response_id)
 
 
 def _build_pain002_reason(
@@ -324,10 +317,7 @@ def build_recall_resolution(
         ),
     )
     name = "camt.029.001.09"
-    return build_xml_file(
-        build_response_header(responder, message.header, name, now, response_id),
-        document_element(name, content),
-    )
+    return build_response_file(responder, message.header, name, content, now, response_id)
 
 
 def build_rejection_file(
@@ -360,10 +350,7 @@ def build_rejection_file(
         ),
     )
     name = "admi.002.001.01"
-    return build_xml_file(
-        build_response_header(responder, header, name, now, response_id),
-        document_element(name, content),
-    )
+    return build_response_file(responder, header, name, content, now, response_id)
 
 
 def build_forwarded_file(

@@ -211,13 +211,13 @@ class EnvelopeReceiver:
         messages: tuple[AnnouncedPayment | Notice, ...] = (*batch.payments, *notices)
         for item in messages:
             if isinstance(item, AnnouncedPayment):
-                message, rejection = validate_announced_payment(item, self._exponents, now_ms)
+                result = validate_announced_payment(item, self._exponents, now_ms)
             else:
-                message, rejection = validate_notice(item)
-            if rejection is not None:
-                rejections[_get_message_id(item)] = rejection
-            elif message is not None:
-                valid.append((item, message))
+                result = validate_notice(item)
+            if isinstance(result, Message):
+                valid.append((item, result))
+            else:
+                rejections[_get_message_id(item)] = result
         return valid, rejections
 
     async def _store_messages(

@@ -10,8 +10,10 @@ same commitment for the same message. `receiver` is the other side.
 """
 
 import asyncio
+from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 from secrets import token_bytes
 from time import monotonic
 from typing import Final
@@ -156,18 +158,7 @@ class InterbankSender:
         oversized = {
             notice.notice: _TOO_LARGE for notice in notices if _is_too_large(notice.message)
         }
-        wire_notices = [
-            Notice(
-                PaymentId(notice.notice),
-                PaymentId(notice.about),
-                message.name,
-                message.canonical,
-                header_to_wire(message.header),
-            )
-            for notice in notices
-            if notice.notice not in oversized
-            for message in [convert_to_base_version(notice.message)]
-        ]
+        wire_notices = [_to_notice(notice) for notice in notices if notice.notice not in oversized]
         contents = {notice.notice: _require_content(notice.message) for notice in notices}
         results = {**oversized, **await self._send_in_batches(bank, wire_notices, contents)}
         ordered_results = [results[notice.notice] for notice in notices]
@@ -227,16 +218,17 @@ class InterbankSender:
         failure, deadline_s = _NOT_SENT, monotonic() + SENDING_S_MAX
         while messages and (started_s := monotonic()) < deadline_s:
             limit = self._batch_bytes.get(bank, bounds.BATCH_BYTES_MAX)
-            count, size = _measure_batch(messages, limit)
+            sizes = list(accumulate(len(item.document) for item in messages[: bounds.PAYMENTS_MAX]))
+            count = max(1, bisect_right(sizes, limit))
             try:
                 results |= await self._send_batch(bank, _build_batch(messages[:count]), contents)
             except (Refused, GatewayUnavailable, OperationalError) as error:
                 reason = error.detail if isinstance(error, Refused) else str(error)
                 failure = DeliveryFailure(RETRYABLE, reason)
-                can_shrink = count > 1 and size > BATCH_BYTES_MIN
+                can_shrink = count > 1 and sizes[count - 1] > BATCH_BYTES_MIN
                 if not (can_shrink and isinstance(error, GatewayUnavailable)):
                     break
-                self._batch_bytes[bank] = max(size // 4, BATCH_BYTES_MIN)
+                self._batch_bytes[bank] = max(sizes[count - 1] // 4, BATCH_BYTES_MIN)
                 continue
             messages, failure = messages[count:], _NOT_SENT
             if messages and monotonic() - started_s < QUICK_BATCH_S:
@@ -340,20 +332,16 @@ def _to_announced_payment(payment: OutboundPayment) -> AnnouncedPayment:
     )
 
 
+def _to_notice(notice: OutboundNotice) -> Notice:
+    message = convert_to_base_version(notice.message)
+    ids = PaymentId(notice.notice), PaymentId(notice.about)
+    return Notice(*ids, message.name, message.canonical, header_to_wire(message.header))
+
+
 def _require_content(message: Message) -> Content:
     if message.content is None:
         fail_invariant("tried to send an invalid message to another bank", name=message.name)
     return message.content
-
-
-def _measure_batch(messages: Sequence[AnnouncedPayment | Notice], limit: int) -> tuple[int, int]:
-    """Return how many of the first messages fit in `limit` bytes (at least one), and their size."""
-    count = size = 0
-    for message in messages[: bounds.PAYMENTS_MAX]:
-        if count and size + len(message.document) > limit:
-            break
-        count, size = count + 1, size + len(message.document)
-    return count, size
 
 
 def _build_batch(messages: Sequence[AnnouncedPayment | Notice]) -> Batch:

@@ -36,7 +36,11 @@ from tallystick.services.iso.messages.transaction_ids import (
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
-from tallystick.services.iso.payment.transaction_claims import REUSED_TRANSACTION_ID, build_claim
+from tallystick.services.iso.payment.transaction_claims import (
+    REUSED_TRANSACTION_ID,
+    Claim,
+    build_claim,
+)
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.iso.store.tables import State
@@ -84,7 +88,9 @@ class PaymentFinder:
         """
         uetr, derived_uetr = get_ledger_uetr(original), derive_transaction_uetr(original)
         payment = await self._find_by_uetr(original, uetr)
-        claims, own, claim = self.processor.transaction_claims, None, None
+        claims = self.processor.transaction_claims
+        own: Claim | None = None
+        claim: Claim | Verdict | None = None
         if payment and payment.row:
             (message,) = await self.decrypt_messages([payment.row])
             if message is None or payment.row.signed:

@@ -33,58 +33,53 @@ def build_rejection(id_: bytes, code: str, text: str) -> RejectedMessage:
 
 def validate_announced_payment(
     announced: AnnouncedPayment, exponents: Mapping[str, int], now_ms: int
-) -> tuple[Message | None, RejectedMessage | None]:
-    """Validate an announced payment, and return (message, None) or (None, rejection).
+) -> Message | RejectedMessage:
+    """Validate an announced payment, and return its message or the rejection.
 
     `exponents` maps each asset to its number of decimal places in the genesis document.
     """
-    message, rejection = _parse_message(announced.payment, announced.name, announced.document)
-    if message is None or rejection is not None:
-        return None, rejection
+    message = _parse_message(announced.payment, announced.name, announced.document)
+    if isinstance(message, RejectedMessage):
+        return message
     content = message.content
     if not isinstance(content, PAYMENT_TYPES):
-        return None, build_rejection(
+        return build_rejection(
             announced.payment, "FF01", f"{announced.name} is not an interbank payment message"
         )
     if not now_ms <= announced.until_ms <= now_ms + bounds.UNTIL_MS_MAX:
-        return None, build_rejection(
-            announced.payment,
-            "AB03",
-            "the payment's deadline has passed or is too far in the future",
-        )
+        text = "the payment's deadline has passed or is too far in the future"
+        return build_rejection(announced.payment, "AB03", text)
     if missing := find_missing_fields(content):
         text = "; ".join(field.message for field in missing)
-        return None, build_rejection(announced.payment, missing[0].code, text)
+        return build_rejection(announced.payment, missing[0].code, text)
     if mismatch := _find_amount_mismatch(content.amount, announced, exponents):
-        return None, build_rejection(announced.payment, "AM09", mismatch)
-    return message, None
+        return build_rejection(announced.payment, "AM09", mismatch)
+    return message
 
 
-def validate_notice(notice: Notice) -> tuple[Message | None, RejectedMessage | None]:
-    """Validate a notice, and return (message, None) or (None, rejection)."""
-    message, rejection = _parse_message(notice.notice, notice.name, notice.document)
-    if message is not None and not isinstance(message.content, Recall | RecallResolution):
-        return None, build_rejection(
+def validate_notice(notice: Notice) -> Message | RejectedMessage:
+    """Validate a notice, and return its message or the rejection."""
+    message = _parse_message(notice.notice, notice.name, notice.document)
+    if isinstance(message, Message) and not isinstance(message.content, Recall | RecallResolution):
+        return build_rejection(
             notice.notice, "FF01", f"{notice.name} cannot be sent to another bank without a payment"
         )
-    return message, rejection
+    return message
 
 
-def _parse_message(
-    id_: bytes, name: str, document: bytes
-) -> tuple[Message | None, RejectedMessage | None]:
+def _parse_message(id_: bytes, name: str, document: bytes) -> Message | RejectedMessage:
     try:
         messages = read([document])
     except Unreadable as error:
-        return None, build_rejection(id_, "FF01", error.sentence)
+        return build_rejection(id_, "FF01", error.sentence)
     (message, *others) = messages
     if message.faults:
-        return None, build_rejection(id_, "FF01", str(message.faults[0]))
+        return build_rejection(id_, "FF01", str(message.faults[0]))
     if others or message.name != name or message.canonical != document:
-        return None, build_rejection(
+        return build_rejection(
             id_, "FF01", f"the document is not a single {name} in canonical form"
         )
-    return message, None
+    return message
 
 
 def _find_amount_mismatch(

@@ -125,6 +125,7 @@ class PaymentProcessor:
         """
         self._ledger = ledger
         self._wallet = ledger.wallet
+        self.transaction_claims = ledger.transactions
         self._database = database
         self._statuses = LedgerStatus(ledger.wallet, ledger.before, database, routing)
         self._submitter = PaymentSubmitter(
@@ -171,7 +172,7 @@ class PaymentProcessor:
         self, payments: Sequence[PaymentWithRow], approvals: Mapping[bytes, StoredApproval]
     ) -> AsyncGenerator[StatusesByMessage, None]:
         never_signed = [(row, message) for row, message in payments if row.signed is None]
-        if stopped := await self._ledger.transactions.find_stopped(never_signed):
+        if stopped := await self.transaction_claims.find_stopped(never_signed):
             yield stopped
             payments = [payment for payment in payments if payment[0].number not in stopped]
         # Deadlines count from before the lookup, so the ledger still reserves any id used since.
@@ -223,10 +224,6 @@ class PaymentProcessor:
             task.result()
         finally:
             task.cancel()
-
-    @property
-    def transaction_claims(self) -> TransactionClaims:
-        return self._ledger.transactions
 
     async def status(self, payment: PaymentWithRow) -> Verdict | None:
         """Return a payment's status, or None if its id is unused and it awaits no approval."""

@@ -16,7 +16,6 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import require_present
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.message_ids import deduplication_hash, get_uetr
 from tallystick.services.iso.messages.payment_status import (
@@ -152,9 +151,8 @@ class TransactionClaims:
 
 def _derive_claim_id(message: Message, key: bytes) -> bytes:
     """Return the id of a message's claim. Without a UETR, each attempt has its own."""
-    attempt = require_present(parse_uetr_id(key), "a payment's key is not a ledger id")
-    derived_uetr = derive_transaction_uetr(message.content) or ""
-    return _hash_claim_id(derived_uetr, attempt.attempt if attempt.uetr == derived_uetr else 1)
+    id_, uetr = parse_uetr_id(key), derive_transaction_uetr(message.content) or ""
+    return _hash_claim_id(uetr, id_.attempt if id_ and id_.uetr == uetr else 1)
 
 
 def _hash_claim_id(derived_uetr: str, attempt: int) -> bytes:

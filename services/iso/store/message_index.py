@@ -98,7 +98,7 @@ def find_payments_with_uetr(
         return None
     texts = {extract_details(payment).ids.transaction or "" for payment in payments}
     tokens = [token for text in texts for token in compute_text_tokens(vault, text)]
-    condition = table.c.transaction_token.in_(tokens)
+    condition: ColumnElement[bool] = table.c.transaction_token.in_(tokens)
     if table is MESSAGES:
         condition &= table.c.state != int(State.CHECKED)
     uetrs = {derive_transaction_uetr(payment.content) for payment in payments}
