@@ -1,4 +1,4 @@
-"""Runs the books service's block follower alone: `python -m … NETWORK_FOLDER DATABASE`."""
+"""Runs the books service's block follower alone: `python -m … NETWORK_FOLDER DATABASE_URL`."""
 
 import asyncio
 import sys
@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.sync.block_follower import follow
-from tallystick.services.db.connections import SqliteDatabase
+from tallystick.services.db.connections import open_database
 
 
 def make_config(folder: Path) -> BooksConfig:
@@ -22,5 +22,5 @@ def make_config(folder: Path) -> BooksConfig:
 
 
 if __name__ == "__main__":
-    folder, database = map(Path, sys.argv[1:])
-    asyncio.run(follow(make_config(folder), SqliteDatabase(database), asyncio.Event()))
+    folder, url = sys.argv[1:]
+    asyncio.run(follow(make_config(Path(folder)), open_database(url), asyncio.Event()))

@@ -4,6 +4,7 @@ receipts.
 
 import asyncio
 import random
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -31,10 +32,14 @@ from tallystick.services.books.sync.node_client import NodeConnections
 from tallystick.services.books.sync.node_monitor import HttpStatusSource, NodeMonitor
 from tallystick.services.books.sync.progress import read_follower_progress
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
-from tallystick.services.db.connections import Database, SqliteDatabase
+from tallystick.services.db.connections import Database, SqliteDatabase, open_database
+from tallystick.services.db.leases import LEASES, create_lease_table
 from tallystick.testing import RunningNetwork, running_network
 from tests.books.ledgers import make_test_genesis
+from tests.books.postgres import server
 from tests.e2e.follower_process import make_config
+
+__all__ = ["server"]
 
 KILL_COUNT = 5
 
@@ -46,13 +51,13 @@ def network(tmp_path: Path) -> Iterator[RunningNetwork]:
 
 
 @contextmanager
-def run_follower(network: RunningNetwork, path: Path) -> Iterator[None]:
+def run_follower(network: RunningNetwork, url: str) -> Iterator[subprocess.Popen]:
     """Run the follower in a separate process, and kill it on exit."""
     process = subprocess.Popen(
-        [sys.executable, "-m", "tests.e2e.follower_process", str(network.folder), str(path)]
+        [sys.executable, "-m", "tests.e2e.follower_process", str(network.folder), url]
     )
     try:
-        yield
+        yield process
         assert process.poll() is None
     finally:
         process.kill()
@@ -91,12 +96,12 @@ async def test_repeatedly_killed_follower_loses_nothing(
     stop = asyncio.Event()
     pay_task = asyncio.create_task(pay_until_stopped(network, stop))
     for _ in range(KILL_COUNT):
-        with run_follower(network, database.path):
+        with run_follower(network, f"sqlite:///{database.path}"):
             await wait_for_height(database, await database.read(read_height) + 1)
             await asyncio.sleep(rng.uniform(0, 0.5))  # kill at a random moment
     stop.set()
     count, last_height = await pay_task
-    with run_follower(network, database.path):
+    with run_follower(network, f"sqlite:///{database.path}"):
         await wait_for_height(database, last_height)
 
     def verify_books(connection: Connection) -> int:
@@ -113,6 +118,35 @@ async def test_repeatedly_killed_follower_loses_nothing(
         return settled
 
     assert await database.read(verify_books) == count + 1
+    await database.close()
+
+
+async def test_standby_follower_replaces_a_frozen_one_and_hands_back(network, server) -> None:
+    url = server.create_database()
+    database, stop = open_database(url), asyncio.Event()
+    await database.write(initialize_books, network.file.genesis)
+    await database.write(create_lease_table)
+
+    async def wait_for_progress() -> str:
+        await wait_for_height(database, await database.read(read_height) + 2)
+        return await database.read(lambda connection: connection.scalar(select(LEASES.c.holder)))
+
+    with run_follower(network, url) as process:
+        first = await wait_for_progress()
+        standby = asyncio.create_task(follow(make_config(network.folder), database, stop))
+        process.send_signal(signal.SIGSTOP)
+        async with asyncio.timeout(120):
+            while await wait_for_progress() == first:
+                pass
+        process.send_signal(signal.SIGCONT)
+        await wait_for_progress()
+        stop.set()
+        await standby
+        assert await wait_for_progress() == first
+    blocks = define_generation_tables(1).blocks
+    query = select(blocks.c.height).order_by("height")
+    heights = await database.read(lambda connection: connection.scalars(query).all())
+    assert heights == list(range(len(heights)))
     await database.close()
 
 

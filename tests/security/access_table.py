@@ -362,7 +362,8 @@ ACCESS: Mapping[str, Mapping[str, Row]] = {
         **for_routes(allow(READERS), "POST /", "POST /{token}"),
         **for_routes(allow(READERS, 101), "GET /", "GET /{token}"),
         **for_routes(allow(EVERYONE, 204), "OPTIONS /", "OPTIONS /{token}"),
-        **HEALTH,
+        "GET /healthz": allow(EVERYONE),
+        "GET /readyz": allow(EVERYONE, 503),  # the test ledger's latest block is old
         "GET /metrics": allow(MONITORS),
     },
     "gateway": {
