@@ -48,6 +48,7 @@ from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.network.proofs.json_format import transaction_to_document
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     ActivateSpare,
     Change,
@@ -68,7 +69,7 @@ from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.signed_transaction import encode_signed
-from tallystick.wallet.errors import BadFile
+from tallystick.wallet.errors import BadFile, NotSent
 from tallystick.wallet.submission.retry import Wait
 
 app = top_level_group("approval")
@@ -123,6 +124,39 @@ def sign(
         typer.echo(f"all required signatures collected; next: tallystick approval send {file}")
     else:
         typer.echo(f"signed; {series[0].missing} more needed")
+
+
+@app.command()
+def merge(
+    files: Annotated[list[Path], typer.Argument(help="Signed copies of one approval file.")],
+    out: Annotated[Path, typer.Option(help="File to write: a new one, or one of the copies.")],
+    network: Network = DEFAULT_NETWORK_FILE,
+    json: Json = False,
+) -> None:
+    """Combine the signatures of copies that were signed in parallel. Works offline."""
+    wallet = WalletOptions(network).create_wallet(key=False)
+    if out.exists() and not any(file.exists() and out.samefile(file) for file in files):
+        raise BadFile(f"{out} already exists", hint="It may contain other signatures.")
+    path = files[0]
+    try:
+        if bank_setup.is_setup_file(path):
+            from tallystick.cli.bank.setup_approval import SetupApproval
+
+            setup = SetupApproval.read(path, wallet.digester)
+            for path in files:
+                setup.merge(SetupApproval.read(path, wallet.digester))
+            setup.write(out)
+        else:
+            series = read_approvals(path, wallet.digester)
+            for path in files:
+                other = read_approvals(path, wallet.digester)
+                if len(other) != len(series):
+                    raise NotSent(RejectReason.BAD_FIELD, "it has other transactions")
+                series = list(map(approvals.merge, series, other))
+            write_output(out, encode_approvals(series), private=True)
+    except NotSent as error:
+        raise BadFile(f"{path}: {error.message}", hint="Nothing was written.") from None
+    show(out, network, json)
 
 
 @app.command("send")

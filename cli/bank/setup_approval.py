@@ -7,6 +7,7 @@ anything, so a repeated run sends the same transactions again instead of new one
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple, Self
 
@@ -19,6 +20,9 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import TxDigest
+from tallystick.network.wire.keys import verify_spend_signature
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Appoint,
     ChangePolicy,
@@ -166,6 +170,28 @@ class SetupApproval:
             self.bank_file = sign_bank_file(self.bank_file, self.digester, signer.key, signer.sign)
         return True
 
+    def merge(self, other: "SetupApproval") -> None:
+        """Add the signatures of a copy. Raise `NotSent` if it differs, or one is invalid."""
+        if self._identify_plan() != other._identify_plan():
+            raise NotSent(RejectReason.BAD_FIELD, "the two approval files have different plans")
+        self.steps = [
+            step._replace(approval=approvals.merge(step.approval, copy.approval))
+            for step, copy in zip(self.steps, other.steps, strict=True)
+        ]
+        if self.bank_file is None or (file := other.bank_file) is None:
+            return
+        signers = find_bank_file_signers(file, self.digester, self.root_keys)
+        if not len(signers) == len(file.signatures) == len(file.gateway.signatures):
+            raise NotSent(RejectReason.BAD_SIGNATURE, "a signature on the bank file is invalid")
+        for key in signers:  # a key may have signed both copies, with different signatures
+            find_signature = partial(_find_signature, file, key)
+            self.bank_file = sign_bank_file(self.bank_file, self.digester, key, find_signature)
+
+    def _identify_plan(self) -> tuple[object, ...]:
+        steps = [(step.approval.digest, step.purpose, step.opens) for step in self.steps]
+        file_digest = self.bank_file and self.bank_file.digest
+        return steps, file_digest, list(self.root_keys), self.root_threshold
+
     def adopt_signatures(self, earlier: "SetupApproval", now_ms: int) -> None:
         """Take over each signed, unexpired item of an earlier plan that this plan also needs."""
         unexpired = {
@@ -213,6 +239,11 @@ def has_same_content(first: BankFile, second: BankFile) -> bool:
         return structs.replace(file, made_ms=0, gateway=gateway, signatures=())
 
     return clear(first) == clear(second)
+
+
+def _find_signature(file: BankFile, key: bytes, digest: TxDigest) -> bytes:
+    signatures = *file.signatures, *file.gateway.signatures
+    return next(entry for entry in signatures if verify_spend_signature(key, digest, entry))
 
 
 def _clear_volatile_fields(approval: Approval) -> tuple[object, ...]:
