@@ -5,6 +5,7 @@ public key object have the same label. Callers verify the signatures.
 """
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -115,3 +116,16 @@ def _generate_key_pair(session: Any, uri: TokenUri, curve: Curve) -> None:
         public_template={Attribute.EC_PARAMS: curve.parameters[0]},
         private_template={Attribute.SENSITIVE: True, Attribute.EXTRACTABLE: False},
     )
+
+
+def destroy_token_key(uri: TokenUri) -> None:
+    """Destroy a key pair, if it exists. Raises `OperationalError` if the token refuses."""
+    token_session = TokenSession(uri, lambda session: session, writable=True)
+    from pkcs11 import NoSuchKey
+
+    def destroy(session: Any, _: Any) -> None:
+        for object_class in ("PRIVATE_KEY", "PUBLIC_KEY"):
+            with suppress(NoSuchKey):
+                uri.find_key(session, object_class).destroy()
+
+    token_session.call(destroy)

@@ -1,12 +1,14 @@
 """Opens a node's vote, checkpoint and TLS keys, and changes how their files are encrypted.
 
 Each file is either plaintext or encrypted under a storage key (`storage.key_files`). The vote key
-can instead be in a PKCS#11 token.
+can instead be in a PKCS#11 token. A rotation then creates the key `LABEL.v2`, `LABEL.v3` and so on,
+and a version file takes the place of the key file, so that node.toml need not be writable.
 """
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from functools import cache, partial
+from functools import cache, lru_cache, partial
 from pathlib import Path
 from typing import Final, Self
 
@@ -40,6 +42,8 @@ class KeyFiles:
     def __init__(self, load_storage_keys: Callable[[], Sequence[KeyEncryptionKey]] = tuple) -> None:
         """`load_storage_keys` is called at most once, when the first encrypted file is opened."""
         self.storage_keys = cache(load_storage_keys)
+        self.open_staged_token_key = lru_cache(maxsize=1)(TokenVoteSigner)
+        """Cached, because every survey opens the staged key, and token sessions are limited."""
 
     @classmethod
     def from_config(cls, config: NodeConfig) -> Self:
@@ -120,13 +124,41 @@ def get_staged_path(path: Path) -> Path:
     return path.with_name(f"{path.name}.next")
 
 
+def get_vote_path(config: NodeConfig) -> Path:
+    """Return the vote key's file or, for a key in a token, the file with its version number."""
+    if isinstance(config.vote_key, Path):
+        return config.vote_key
+    return require_present(config.guard, "validator has no guard").with_name("vote.version")
+
+
+def read_key_version(path: Path) -> int:
+    """Return the number in a version file. Before the first rotation, there is no such file."""
+    text = _read_key_file(path).strip() if path.exists() else b"1"
+    if not text.isdigit():
+        raise OperationalError(f"{path} must contain the number N of the token's key LABEL.vN")
+    return int(text)
+
+
+def locate_token_key(first_key: ExternalKey, version: int) -> ExternalKey:
+    """Return the URI of one version of the configured key. The `id` belongs to the first only."""
+    if version == 1:
+        return first_key
+    uri = re.sub(r"(?<=[:;])object=[^;?]*", rf"\g<0>.v{version}", first_key.uri, count=1)
+    return first_key._replace(uri=re.sub(r";id=[^;?]*|(?<=^pkcs11:)id=[^;?]*;", "", uri))
+
+
 def open_staged_keys(
     config: NodeConfig, files: KeyFiles
-) -> tuple[FileVoteSigner, FileCheckpointSigner | None] | None:
+) -> tuple[FileVoteSigner | TokenVoteSigner, FileCheckpointSigner | None] | None:
     """Open the new keys of a rotation, or return None if no rotation is in progress."""
-    if not isinstance(config.vote_key, Path) or not get_staged_path(config.vote_key).exists():
+    if not (vote_path := get_staged_path(get_vote_path(config))).exists():
         return None
-    vote = files.open_vote_key(NodeId(config.id), get_staged_path(config.vote_key))
+    vote: FileVoteSigner | TokenVoteSigner
+    if isinstance(config.vote_key, ExternalKey):
+        source = locate_token_key(config.vote_key, read_key_version(vote_path))
+        vote = files.open_staged_token_key(NodeId(config.id), source, config.vote_key_timeout_ms)
+    else:
+        vote = files.open_vote_key(NodeId(config.id), vote_path)
     if (path := config.checkpoint_key) is None:
         return vote, None
     staged_path = get_staged_path(path)  # it is installed before the vote key
@@ -187,9 +219,13 @@ class ValidatorKeys:
         vote_signer, checkpoint_signer = staged_signers
         if vote_signer.public_key != listed_key:
             return False
-        self.seal()
-        self.vote = vote_signer
+        if isinstance(self.vote, TokenVoteSigner) and isinstance(vote_signer, TokenVoteSigner):
+            self.vote.adopt_key(vote_signer)
+        else:
+            self.vote.seal()
+            self.vote = vote_signer
         if self.checkpoint is not None:
+            self.checkpoint.seal()
             self.checkpoint = checkpoint_signer
         _log.info("validator keys rotated", epoch=members.epoch, vote_key=listed_key.hex())
         return True
@@ -216,6 +252,7 @@ def open_vote_signer(config: NodeConfig, files: KeyFiles) -> FileVoteSigner | To
     node = NodeId(config.id)
     source = config.vote_key
     if isinstance(source, ExternalKey):
+        source = locate_token_key(source, read_key_version(get_vote_path(config)))
         return TokenVoteSigner(node, source, config.vote_key_timeout_ms)
     return files.open_vote_key(node, require_present(source, "validator has no vote key"))
 

@@ -32,7 +32,7 @@ _RESUME_HINT: Final = "Keep the .next key files, and run the same command again.
 
 
 def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) -> None:
-    """Replace your validator's vote key and checkpoint key while it runs.
+    """Replace your validator's vote key, in a file or an HSM, and its checkpoint key while it runs.
 
     Run this as the node's user, on its machine. Your bank's root account signs. The old keys are
     destroyed once the validator has voted with the new ones. To finish a rotation that was
@@ -118,9 +118,8 @@ class _Rotation:
 
     async def _check_preconditions(self, entry: MemberEntry) -> None:
         if self._files.read_current_key() != entry.vote_key:
-            vote_key_path = self._files.paths[-1]
             raise OperationalError(
-                f"{vote_key_path} is not the key that the ledger lists for validator {entry.id}"
+                f"this node's vote key is not the one that the ledger lists for validator {entry.id}"
             )
         if self._wallet.account != self._wallet.terms.root_account(entry.participant):
             raise OperationalError(

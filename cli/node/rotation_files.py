@@ -10,13 +10,28 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tallystick.common.atomic_files import sync_file, sync_folder
+from tallystick.common.atomic_files import replace_file, sync_file, sync_folder
+from tallystick.common.key_source import ExternalKey
 from tallystick.consensus.accountability.double_sign_guard import GUARD_RECORD
+from tallystick.network.pkcs11_session import TokenUri
+from tallystick.network.pkcs11_signing import (
+    ED25519,
+    destroy_token_key,
+    generate_token_key,
+    has_token_key,
+)
 from tallystick.network.wire.errors import OperationalError, require_present
-from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.membership import CheckpointKey
 from tallystick.node.config import NodeConfig
-from tallystick.node.node_keys import KeyFiles, get_staged_path, open_staged_keys
+from tallystick.node.node_keys import (
+    KeyFiles,
+    get_staged_path,
+    get_vote_path,
+    locate_token_key,
+    open_staged_keys,
+    open_vote_signer,
+    read_key_version,
+)
 from tallystick.node.runtime.checkpoint_key import write_checkpoint_key
 from tallystick.node.runtime.vote_signer import write_vote_key
 from tallystick.node.storage.guard_file import find_latest_record
@@ -29,16 +44,11 @@ class RotationFiles:
     def __init__(self, config: NodeConfig) -> None:
         if config.role != "member":
             raise OperationalError(f"{config.source} configures an observer, which has no vote key")
-        if not isinstance(config.vote_key, Path):
-            raise OperationalError(
-                "this validator's vote key is in a token, where this command cannot destroy it. "
-                "Replace the validator with `tallystick node prepare-spare --vote-key URI`"
-            )
         self._config = config
         self._files = KeyFiles.from_config(config)
-        self._vote_path = config.vote_key
+        self._vote_path = get_vote_path(config)
         self._guard_path = require_present(config.guard, "validator has no double-sign guard")
-        self.paths = [path for path in (config.checkpoint_key, config.vote_key) if path is not None]
+        self.paths = [path for path in (config.checkpoint_key, self._vote_path) if path]
         for path in self.paths:
             if path.is_symlink() or not os.access(path.parent, os.W_OK):
                 raise OperationalError(
@@ -58,7 +68,7 @@ class RotationFiles:
 
     def read_current_key(self) -> bytes:
         """Return the public vote key. This fails unless the node's own user runs the command."""
-        return self._files.open_vote_key(NodeId(self._config.id), self._vote_path).public_key
+        return open_vote_signer(self._config, self._files).public_key
 
     def read_staged_keys(self) -> tuple[bytes, tuple[CheckpointKey, ...]] | None:
         """Return the staged public keys, opened as the node will open them, or None."""
@@ -73,6 +83,13 @@ class RotationFiles:
     def stage_keys(self) -> None:
         """Durably create new keys, each encrypted if the key that it replaces is."""
         for path in self.paths:
+            if path == self._vote_path and isinstance(source := self._config.vote_key, ExternalKey):
+                version = read_key_version(path) + 1
+                uri = TokenUri.parse(locate_token_key(source, version))
+                if not has_token_key(uri):  # otherwise an interrupted run has created it
+                    generate_token_key(uri, ED25519)
+                replace_file(get_staged_path(path), b"%d\n" % version)
+                continue
             draft = path.with_name(f"{path.name}.draft")
             draft.unlink(missing_ok=True)
             write_key = write_vote_key if path == self._vote_path else write_checkpoint_key
@@ -101,10 +118,17 @@ class RotationFiles:
         return True
 
     def install_staged_keys(self) -> None:
-        """Move the staged keys into place, and overwrite the content of the retired ones."""
+        """Move the staged keys into place, and destroy the retired ones."""
         for path in self.paths:
             if not (staged_path := get_staged_path(path)).exists():
                 continue  # installed before an interruption
+            if path == self._vote_path and isinstance(source := self._config.vote_key, ExternalKey):
+                # The staged file goes last, so that a repeated run still destroys the old key.
+                version = read_key_version(staged_path)
+                replace_file(path, b"%d\n" % version)
+                destroy_token_key(TokenUri.parse(locate_token_key(source, version - 1)))
+                staged_path.unlink()
+                continue
             path.chmod(0o600)
             with path.open("r+b") as retired:
                 staged_path.rename(path)

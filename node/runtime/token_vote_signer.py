@@ -60,6 +60,10 @@ class TokenVoteSigner:
             raise InvariantError("refusing to sign: a halted node must not use its vote key")
         return self._sign_with_timeout(message, self._timeout_s)
 
+    def adopt_key(self, successor: "TokenVoteSigner") -> None:
+        """Sign with a rotation's new key from now on. The periodic test continues with it."""
+        self._key, self.public_key = successor._key, successor.public_key
+
     def seal(self) -> None:
         """Disable the signer, so that this process can no longer sign votes."""
         self._is_sealed = True
@@ -92,13 +96,13 @@ class TokenVoteSigner:
             await asyncio.sleep(PROBE_INTERVAL_S)
 
     def _sign_with_timeout(self, message: bytes, timeout_s: float) -> bytes:
+        key = self._key  # a rotation may replace it during a test signature
         try:
-            signature = self._key.sign(message, timeout_s)
+            signature = key.sign(message, timeout_s)
         except OperationalError as error:
             raise VoteKeyUnavailable(f"vote_key: {error}") from None
-        if not verify_vote(self.public_key, message, signature):
+        if not verify_vote(key.public_key, message, signature):
             raise VoteKeyUnavailable(
-                f"vote_key: {self._key.uri} returned a signature that is not valid for its public "
-                "key"
+                f"vote_key: {key.uri} returned a signature that is not valid for its public key"
             )
         return signature

@@ -6,13 +6,21 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from typer.testing import CliRunner
 
 from tallystick import Settled, load_genesis, verify_receipt
+from tallystick.cli.bootstrap.commands import network_app
+from tallystick.cli.bootstrap.network_runner import NetworkRunner
+from tallystick.cli.node import rotation_files
 from tallystick.cli.node.rotation_files import RotationFiles
+from tallystick.common.key_source import ExternalKey
+from tallystick.network.pkcs11_session import TokenUri
+from tallystick.network.pkcs11_signing import has_token_key
 from tallystick.network.proofs.checkpoints import verify_checkpoint
 from tallystick.node.config import load_config
+from tallystick.node.node_keys import locate_token_key
 from tallystick.node.storage.key_files import read_storage_key_id
-from tallystick.testing import RunningNetwork, running_network
+from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tests.unit.public_api.validator_commands import (
     PARAMETERS,
     get_config,
@@ -154,3 +162,46 @@ def test_rotation_needs_level_7_and_works_with_raft(tmp_path: Path) -> None:
         for name in network.running:
             assert rotate(network, name)[0] == 0
         assert_votes_are_needed_and_valid(network)
+
+
+def test_key_in_token_is_rotated_and_destroyed_even_after_interruptions(
+    hsm, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    uri, folder = hsm.uri("bank", "vote"), tmp_path / "network"
+    arguments = ["init", str(folder), "--members=1", f"--base-port={free_base_port(2)}"]
+    assert CliRunner().invoke(network_app, [*arguments, "--vote-key", uri]).exit_code == 0
+    network = NetworkRunner(folder)
+    config = get_config(network, "bank-a")
+    config.write_text(settings := "vote_key_timeout_ms = 10000\n" + config.read_text())
+
+    def has_key(version: int) -> bool:
+        return has_token_key(TokenUri.parse(locate_token_key(ExternalKey(uri), version)))
+
+    def fail(*_: object) -> None:
+        raise OSError(5, "Input/output error")
+
+    try:
+        network.start()
+        network.raise_to_latest_level()
+        for step in ("replace_file", "destroy_token_key"):
+            with monkeypatch.context() as patch:
+                patch.setattr(rotation_files, step, fail)
+                assert "Input/output error" in rotate(network, "bank-a")[1]["error"]["sentence"]
+            assert (has_key(1), has_key(2)) == (True, True)
+        assert_votes_are_needed_and_valid(network)
+        exit_code, result = rotate(network, "bank-a")
+        assert (exit_code, result["epoch"], list_staged_files(network, "bank-a")) == (0, 1, [])
+        assert (has_key(1), has_key(2), has_key(3)) == (False, True, False)
+        assert_votes_are_needed_and_valid(network)
+        network.stop_node("bank-a")
+        network.start_node("bank-a")
+        assert_votes_are_needed_and_valid(network)
+        assert config.read_text() == settings
+    finally:
+        network.close()
+
+
+@pytest.mark.parametrize("path", ["id=%01;token=t;object=k", "token=t;id=%01;object=k"])
+def test_later_key_version_drops_the_first_keys_id(path: str) -> None:
+    key = locate_token_key(ExternalKey(f"pkcs11:{path}?module-path=m"), 3)
+    assert key.uri == "pkcs11:token=t;object=k.v3?module-path=m"
