@@ -201,10 +201,14 @@ def restore(
     from tallystick.services.books.backup import restoration
 
     settings = load_config(config)
-    created_at = read_manifest(folder).created_at
+    manifest = read_manifest(folder)
+    created_at = manifest.created_at
     source = restoration.RestoreSource(
         folder, keys, read_erased_key_ids(certificates or ()), keys_only
     )
+    if keys_file := restoration.find_keys_file(manifest, source):
+        origin = "" if keys else ", which the backup's manifest names. --keys selects another file"
+        typer.echo(f"Restoring the keys from {keys_file.resolve()}{origin}.", err=True)
     if not yes and not keys_only:
         question = f"Discard everything that was added to the store after {created_at}?"
         typer.confirm(question, abort=True, err=True)

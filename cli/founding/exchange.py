@@ -5,9 +5,11 @@ a file is recognized by its `format` field. Nothing in the folder is trusted wit
 a compared fingerprint.
 """
 
+import json
 import re
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -46,9 +48,16 @@ def find_files_by_format(
 
 
 def has_format(path: Path, kind: str) -> bool:
-    """Return whether a file starts with the format `tallystick/KIND`, in UTF-8 or UTF-16."""
+    """Return whether a file has the format `tallystick/KIND`, in UTF-8 or UTF-16.
+
+    A file that is not valid JSON is recognized by its start, so that its reader reports the damage.
+    """
     with path.open("rb") as file:
-        head = file.read(_HEAD_BYTES).replace(b"\0", b"")
+        content = file.read(FILE_BYTES_MAX)
+    with suppress(ValueError, RecursionError):
+        document = json.loads(content)
+        return isinstance(document, dict) and document.get("format") == f"tallystick/{kind}"
+    head = content[:_HEAD_BYTES].replace(b"\0", b"")
     return bool(re.search(rb'"format"\s*:\s*"tallystick/%b"' % kind.encode(), head))
 
 

@@ -160,7 +160,7 @@ class DepartureRecord(Struct, array_like=True, frozen=True, forbid_unknown_field
     """The serial number of the first account that has not been seen without funds."""
 
 
-BANKS: Final = Codec(BanksRecord, bytes_max=2 * bounds.STATE_ROW_BYTES_MAX)
+BANKS: Final = Codec(BanksRecord, bytes_max=bounds.STATE_ROW_BYTES_MAX)
 RECOVERY: Final = Codec(RecoveryRecord, bytes_max=1_024)
 DEPARTURE: Final = Codec(DepartureRecord, bytes_max=16)
 

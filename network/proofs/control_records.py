@@ -178,7 +178,7 @@ class ControlsFrom(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 POLICY_RECORD: Final = Codec(PolicyRecord, bytes_max=2_048)
-CONTROLS_RECORD: Final = Codec(ControlsRecord, bytes_max=bounds.STATE_ROW_BYTES_MAX // 2)
+CONTROLS_RECORD: Final = Codec(ControlsRecord, bytes_max=bounds.STATE_ROW_BYTES_MAX // 4)
 CONTROLS_FROM: Final = Codec(ControlsFrom, bytes_max=16)
 
 

@@ -111,7 +111,7 @@ class QueuedAssets(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 QUEUE_RECORD: Final = Codec(QueueRecord, bytes_max=128 * bounds.QUEUE_PAYMENTS_MAX)
-NETTING_RECORD: Final = Codec(NettingRecord, bytes_max=bounds.STATE_ROW_BYTES_MAX)
+NETTING_RECORD: Final = Codec(NettingRecord, bytes_max=bounds.STATE_ROW_BYTES_MAX // 2)
 _NETTING_RECORD_2: Final = Codec(NettingRecord2, NETTING_RECORD.bytes_max)
 QUEUED_ASSETS: Final = Codec(QueuedAssets, bytes_max=1_024)
 

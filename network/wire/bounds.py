@@ -210,10 +210,11 @@ STATE_CHUNK_BYTES = 64 * 1024
 A chunk ends with the first row that reaches this size.
 """
 
-STATE_ROW_BYTES_MAX = 1024 * 1024
+STATE_ROW_BYTES_MAX = 2 * 1024 * 1024
 """The maximum size of one state row.
 
-An account needs at most 40,000 bytes, and the validator set fewer than 256 entries of 100 bytes.
+The largest is the `banks` record, with up to 4,096 entries of about 300 bytes. Release 0.3.0
+accepts half of this size.
 """
 
 STATE_ROWS_MAX = 16_384

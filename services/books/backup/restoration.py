@@ -130,7 +130,7 @@ def _restore_files(
             )
         verify_checksum(store_file, manifest.store_sha256)
     with ExitStack() as stack:
-        keys_file = _find_keys_file(manifest, source)
+        keys_file = find_keys_file(manifest, source)
         key_backup = None
         if secret is not None and keys_file is not None:
             key_backup = stack.enter_context(open_key_backup(keys_file, secret))
@@ -156,7 +156,7 @@ def _restore_files(
         return previous_store, had_erasure_log
 
 
-def _find_keys_file(manifest: Manifest, source: RestoreSource) -> Path | None:
+def find_keys_file(manifest: Manifest, source: RestoreSource) -> Path | None:
     """Return the path of the backup's encryption key file, or None if there is none.
 
     A missing file is normal, because old key backups must be deleted.

@@ -77,13 +77,13 @@ def test_record_name_round_trips(name: str) -> None:
 def test_admission_stops_at_bank_limit_and_record_fits_state_row() -> None:
     s = BankScenario(7)
     entries = tuple(
-        BankEntry(bank, f"{bank:04}".ljust(64, "銀"), 4, 2**62, 2**62, bytes(16))
+        BankEntry(bank, f"{bank:04}".ljust(64, "𠮷"), 4, 2**62, 2**62, bytes(16))
         for bank in range(100, 100 + bounds.PARTICIPANTS_MAX - 4)
     )
     s.builder.ledger.records[BANKS_KEY] = BANKS.encode(BanksRecord(1, entries))
     s.expect(s.admission(10))
     s.expect((s.admission(11), "TOO_MANY_BANKS"))
-    assert len(s.builder.ledger.records[BANKS_KEY]) < bounds.STATE_ROW_BYTES_MAX
+    assert 2**20 < len(s.builder.ledger.records[BANKS_KEY]) < bounds.STATE_ROW_BYTES_MAX
 
 
 def test_departure_checks_are_limited_and_run_round_robin(monkeypatch: pytest.MonkeyPatch) -> None:

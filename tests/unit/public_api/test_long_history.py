@@ -7,16 +7,29 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
+from web3 import Web3
 
 from tallystick import NetworkFile, Settled, Wallet, load_genesis, verify_receipt
 from tallystick.network.proofs.checkpoints import checkpoint_to_bytes
+from tallystick.network.proofs.equivocation import (
+    Evidence,
+    Kind,
+    build_block_statement,
+    encode_evidence_statement,
+    sort_statements,
+)
+from tallystick.network.proofs.equivocation_file import EvidenceFile, evidence_to_bytes
 from tallystick.network.proofs.json_format import receipt_from_bytes, receipt_to_bytes
 from tallystick.network.proofs.statement_verifier import verify_statement
+from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.membership import SpareEntry
+from tallystick.node.node_keys import KeyFiles, open_vote_signer
 from tallystick.services.books.index.account_proofs import enable_proofs, store_proof
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import build_validator_set_change, parse_id
+from tallystick.web3 import Provider
 from tests.unit.public_api.validator_commands import PARAMETERS, rotate, run_cli, wait_until
 from tests.verifier.npm_package import (
     app,  # noqa: F401
@@ -145,6 +158,45 @@ def test_offline_commands_explain_how_to_update_trust_file(
 
     assert (exit_code, result["epoch"], result["added"]) == (0, LAST_EPOCH, LAST_EPOCH)
     assert [run_cli(network, "", *command)[0] for command in commands] == [0, 0]
+
+
+def test_evidence_from_a_late_epoch_verifies_with_the_trust_file(
+    network: RunningNetwork, folder: Path
+) -> None:
+    node = network.node("bank-a")
+    signer = open_vote_signer(node.config, KeyFiles.from_config(node.config))
+    statements = [
+        build_block_statement(bytes([byte]) * 32, bytes(32), bytes(64)) for byte in (1, 2)
+    ]
+    chain, height = chain_of(genesis_hash(network.file.genesis)), node.driver.status().height
+    draft = Evidence(
+        1, chain, 0, LAST_EPOCH, 0, Kind.COMMIT, 0, height, *sort_statements(*statements)
+    )
+    first, second = (
+        replace(statement, signature=signer.sign(encode_evidence_statement(draft, statement)))
+        for statement in (draft.first, draft.second)
+    )
+    steps = node.driver.reader._get_epoch_steps(LAST_EPOCH)
+    file = EvidenceFile(replace(draft, first=first, second=second), steps)
+    (folder / "evidence").write_bytes(evidence_to_bytes(file))
+    verify = "evidence", "verify", folder / "evidence", "--genesis", folder / "genesis.json"
+    assert "missing from trust.json" in run_cli(network, "", *verify)[1]["error"]["sentence"]
+    token = network.folder / "tokens" / "bank-a.jwt"
+    run_cli(network, "", "network", "trust", "--network", folder, "--token-file", token)
+    exit_code, result = run_cli(network, "", *verify)
+    assert (exit_code, result["name"], result["epoch"]) == (0, "bank-a", LAST_EPOCH)
+
+
+def test_web3_verifies_events_and_blocks_across_epochs(
+    network: RunningNetwork, folder: Path
+) -> None:
+    with Provider(folder, token=network.token("bank-a")) as provider:
+        eth = Web3(provider).eth
+        logs = eth.get_logs({"fromBlock": 0})
+        for log in (logs[0], logs[-1]):
+            assert eth.get_transaction_receipt(log["transactionHash"])["status"] == 1
+            assert eth.get_block(log["blockNumber"])["hash"] == log["blockHash"]
+    assert logs[-1]["blockNumber"] - logs[0]["blockNumber"] > LAST_EPOCH
 
 
 PAY_SCRIPT = """

@@ -188,6 +188,12 @@ def test_descriptor_needs_the_signature_of_its_vote_key(root: Path) -> None:
     assert_refused(assemble(root), "lacks the signature of its key")
 
 
+def test_file_with_reordered_keys_is_reported_as_such(root: Path) -> None:
+    path = root / "exchange" / "alpha.descriptor.json"
+    path.write_text(json.dumps(dict(reversed(json.loads(path.read_bytes()).items()))))
+    assert_refused(assemble(root), "reordered keys")
+
+
 def test_truncated_descriptor_is_refused(root: Path) -> None:
     file = root / "exchange" / "alpha.descriptor.json"
     file.write_bytes(file.read_bytes()[:900])
