@@ -135,7 +135,10 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
         "members": Entry(
             "members.commands:app",
             "Add, remove or replace validators.",
-            subcommands={"rotate-keys": Entry("node.key_rotation:rotate_keys")},
+            subcommands={
+                "replace": Entry("node.replacement:replace_validator"),
+                "rotate-keys": Entry("node.key_rotation:rotate_keys"),
+            },
         ),
     },
     "Bank operators": {
@@ -167,6 +170,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
                 "countersign": Entry("founding.commands:countersign"),
                 "launch": Entry("founding.commands:launch"),
                 "trust": Entry("trust.commands:update_trust"),
+                "fallback": Entry("node.fallback:set_fallback"),
                 "alarms": Entry("alerts.commands:write_alarms"),
                 "level": Entry("level.commands:app"),
                 "edge": Entry("edge.commands:edge_app"),

@@ -32,6 +32,7 @@ from tallystick.node.api.state_metrics import (
     register_peer_metrics,
     register_state_metrics,
 )
+from tallystick.node.api.visibility import restrict_block_access
 from tallystick.node.components import (
     build_pruning_components,
     build_rekeying_components,
@@ -71,6 +72,7 @@ from tallystick.node.runtime.read_signer import ReadSigner
 from tallystick.node.runtime.telemetry import Telemetry
 from tallystick.node.runtime.token_vote_signer import TokenVoteSigner
 from tallystick.node.runtime.upgrade_readiness import ReadinessSigner
+from tallystick.node.spare_activation import ActivationRelay
 from tallystick.node.storage.control_requests import ControlListener
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.node.surveyor import Surveyor
@@ -164,7 +166,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         # The driver's reader would start a delayed write for every submission.
         rules = LedgerAssessmentRules(lambda: replica.reader, shared.network.digest)
         scoring_submitter = ScoredSubmitter(
-            driver,
+            ActivationRelay(signer.node, shared.network, driver, driver, shared.connections),
             config.score_service,
             rules,
             clock,
@@ -353,8 +355,11 @@ class _SharedComponents:
             rules=limits.rules,
             leases=limits.leases,
         )
+        gate = self.credentials.create_access_control(config.metrics_open_on_loopback)
         return {
-            "gate": self.credentials.create_access_control(config.metrics_open_on_loopback),
+            "gate": gate.with_permission_hook(
+                lambda principal: restrict_block_access(self.network.voters, principal)
+            ),
             "credentials": self.credentials,
             "machine": self.health.list_problems,
             "quotas": quotas,

@@ -167,7 +167,7 @@ class Wallet(
         self.now_ms = now_ms
         certificate_path, key_path = certificate or (None, None)
         self.endpoints = Endpoints(
-            self.network.balancers or self.network.endpoints,
+            (*(self.network.balancers or self.network.endpoints), *self.network.fallbacks),
             Credentials(validate_token(token), certificate_path, key_path),
             timeouts or patience,
             watched=self.network.observers,

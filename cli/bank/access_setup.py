@@ -13,12 +13,12 @@ from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN, PA
 from tallystick.cli.bank.ledger_plan import Account, reviewer_purpose
 from tallystick.cli.bank.role_keys import RoleKeys
 from tallystick.cli.bank.settings import to_login
-from tallystick.cli.bank.settings_edits import read_text_and_values
 from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
 from tallystick.cli.bootstrap.network_init import OPERATOR, PROMETHEUS, TOKEN_DAYS
 from tallystick.cli.bootstrap.tokens import issue_token, issuer_url, load_issuer
 from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME
 from tallystick.cli.onboarding.token_issuers import ISSUERS_FILE
+from tallystick.cli.operator_support.settings_edits import read_text_and_values
 from tallystick.cli.wallet_support.wallet_factory import locate_profile
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT

@@ -14,11 +14,11 @@ from msgspec import structs
 
 from tallystick.cli.bank.ledger_plan import Account
 from tallystick.cli.bank.settings import suggest
-from tallystick.cli.bank.settings_edits import read_text_and_values
 from tallystick.cli.bank.setup_approval import has_same_content
 from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
 from tallystick.cli.bank.store_setup import Store
 from tallystick.cli.founding.exchange import find_files_by_format, is_published, publish_file
+from tallystick.cli.operator_support.settings_edits import read_text_and_values
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.errors import Refused

@@ -9,8 +9,8 @@ from typing import Final
 from tallystick.cli.bank.layout import locate_bank_file
 from tallystick.cli.bank.services import BOOKS, GATEWAY, NODE, SETTINGS_FILES, BankService
 from tallystick.cli.bank.settings import InstanceSettings, read_bank_settings
-from tallystick.cli.bank.settings_edits import apply_edits, read_text_and_values
 from tallystick.cli.onboarding.node_setup import select_listen_address
+from tallystick.cli.operator_support.settings_edits import apply_edits, read_text_and_values
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError

@@ -12,14 +12,14 @@ from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN
 from tallystick.cli.bank.ledger_plan import Account
 from tallystick.cli.bank.monitoring_setup import plan_monitoring
 from tallystick.cli.bank.role_keys import RoleKeys
-from tallystick.cli.bank.settings_edits import (
+from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
+from tallystick.cli.onboarding.node_setup import select_listen_address
+from tallystick.cli.operator_support.settings_edits import (
     Values,
     apply_edits,
     merge_values,
     read_text_and_values,
 )
-from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
-from tallystick.cli.onboarding.node_setup import select_listen_address
 from tallystick.common.address import HostPort
 from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import OperationalError

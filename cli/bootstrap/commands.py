@@ -388,8 +388,8 @@ def token(
     scope: Annotated[
         list[str],
         typer.Option(
-            help="One of submit, read:own, read:all, read:accounts, read:metrics, operate, "
-            "gateway, compliance. Can be repeated."
+            help="One of submit, read:own, read:all, read:accounts, read:blocks, read:metrics, "
+            "operate, gateway, compliance. Can be repeated."
         ),
     ],
     participant: Annotated[

@@ -5,23 +5,25 @@ Only the old node's configuration is needed, because its disk may be lost, rolle
 compromised. The bank's root account signs the activation separately (`wallet`).
 """
 
-import json
-import re
+import secrets
 import shutil
 import sys
-import tomllib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
+from tallystick.cli.operator_support.settings_edits import Values, apply_edits, read_text_and_values
 from tallystick.common.key_source import ExternalKey
 from tallystick.network.transport.peer import find_pinned_certificate_error
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_from_json
 from tallystick.node.config import NodeConfig, load_config
+from tallystick.node.peer_directory import FILE_NAME, LearnedPeers, read_learned_peers
 from tallystick.node.preflight import load_peers
 from tallystick.node.storage.folder_contents import is_folder_unused
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
@@ -40,8 +42,6 @@ _NODE_LOCAL_PATHS: Final[Mapping[str, int | str]] = {
 data.
 """
 
-_TOML_VALUE_PATTERN: Final = r"""("[^"\n]*"|'[^'\n]*'|\w+)"""
-
 
 @dataclass(frozen=True, slots=True)
 class PreparedSpare:
@@ -52,7 +52,7 @@ class PreparedSpare:
     folder: Path
     keys: MemberKeys
     peer: str
-    """The `[[peers]]` table that every other node must add, adjusting the certificate path."""
+    """The `[[peers]]` table with which another node serves the spare before its activation."""
     missing: tuple[str, ...] = ()
     """One message for each file that the new configuration refers to but that is missing, for
     example because it was lost with the old disk.
@@ -113,20 +113,21 @@ def prepare_spare(
     _check_spare_id_owner(old_config, spare_id)
     peer_port = peer_port or old_config.peer_port
     api_port = api_port or old_config.api_port
-    overrides = {"id": spare_id, "peer_port": peer_port, "api_port": api_port}
-    config_text = _update_toml_settings(
-        old_config.source.read_text("utf-8-sig"), {**_NODE_LOCAL_PATHS, **overrides}
-    )
+    config_text, settings = read_text_and_values(old_config.source)
+    edits = _build_config_edits(old_config, settings, spare_id, peer_port, api_port)
+    config_text = apply_edits(config_text, edits)
     key_sources = [_relocate_key_source(source) for source in old_config.storage.sources]
-    for old_source, source in zip(old_config.storage.sources, key_sources, strict=True):
-        config_text = config_text.replace(old_source, source)
     keys = create_member_keys(
         folder, old_config.name, vote_key_uri, lambda _: _ensure_storage_key(key_sources, folder)
     )
     if keys.vote_key_uri:
-        config_text = _update_toml_settings(config_text, {"vote_key": keys.vote_key_uri})
+        config_text = apply_edits(config_text, {"vote_key": keys.vote_key_uri})
     (folder / "node.toml").write_text(config_text, "utf-8")
     _copy_public_files(old_config, folder)
+    learned = read_learned_peers(old_config.data)
+    if descriptors := tuple(entry for entry in learned.descriptors if entry.node != spare_id):
+        content = msgspec.json.encode(LearnedPeers(descriptors, learned.retired_keys))
+        (folder / "data" / FILE_NAME).write_bytes(content)
     peer_table = (
         "[[peers]]\n"
         f"id = {spare_id}\n"
@@ -166,26 +167,27 @@ def _ensure_storage_key(sources: Sequence[str], folder: Path) -> KeyEncryptionKe
         return None
 
 
-def _update_toml_settings(text: str, settings: Mapping[str, int | str]) -> str:
-    """Return the text of the old node's configuration with the given settings updated and
-    everything else unchanged.
-
-    Settings that the old configuration lacks are not added.
-    """
-    top_level, separator, tables = text.partition("\n[")
-    original = tomllib.loads(text)
-    updates = {name: value for name, value in settings.items() if name in original or name == "id"}
-    for name, value in updates.items():
-        line = f"{name} = {json.dumps(value)}"
-        pattern = rf"(?m)^[ \t]*{name}[ \t]*=[ \t]*{_TOML_VALUE_PATTERN}"
-        top_level = re.sub(pattern, line, top_level, count=1)
-    new_text = top_level + separator + tables
-    if tomllib.loads(new_text) != original | updates:
-        raise OperationalError(
-            "cannot update the old configuration for the replacement node: put each of "
-            f"{', '.join(updates)} on its own line above the first table in the TOML file"
-        )
-    return new_text
+def _build_config_edits(
+    old_config: NodeConfig, settings: Values, spare_id: int, peer_port: int, api_port: int
+) -> Values:
+    """Return the spare's changes to `settings`, the content of the old node.toml."""
+    edits: dict[str, object] = {
+        name: path for name, path in _NODE_LOCAL_PATHS.items() if name in settings
+    }
+    edits |= {"id": spare_id, "joining": True, "peer_port": peer_port, "api_port": api_port}
+    edits["peer_certificate"] = None
+    edits["advertised_host"] = old_config.advertised_host or old_config.peer_host
+    if (peer_port, api_port) != (old_config.peer_port, old_config.api_port):
+        edits |= {"advertised_peer_port": None, "advertised_api_port": None}
+    if any(peer.id == spare_id for peer in old_config.peers):  # an earlier holder of the id
+        edits["peers"] = [peer for peer in settings["peers"] if peer["id"] != spare_id]
+    storage = dict(settings.get("storage", {}))
+    for name in storage.keys() & {"key", "new_key"}:
+        storage[name] = _relocate_key_source(storage[name])
+    if (archive := Path(storage.get("archive", ""))).is_absolute() or ".." in archive.parts:
+        storage["archive"] = f"{archive}-{secrets.token_hex(4)}"  # nodes must not share one
+    edits["storage"] = storage or None
+    return {name: value for name, value in edits.items() if value != settings.get(name)}
 
 
 def _copy_public_files(old_config: NodeConfig, folder: Path) -> None:

@@ -8,6 +8,7 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
@@ -99,7 +100,8 @@ def prepare_spare(
     as_json: Json = False,
 ) -> None:
     """Create keys and a directory for a node that will replace this validator. Prints the
-    activation command and the settings for the other nodes.
+    activation command and the settings for the other nodes. If the validator is already down, use
+    `tallystick members replace` instead.
     """
     from tallystick.cli.bootstrap import spare_node
 
@@ -116,15 +118,17 @@ def prepare_spare(
         "peer": new_node.peer,
         "missing": list(new_node.missing),
     }
+    folders = (parent for parent in config.resolve().parents if (parent / "network.json").exists())
+    network = quote(str(next(folders, "NETWORK_FOLDER")))
     instructions = (
-        f"{new_node.folder} is ready. Once every other node has added the table below and the "
-        "new node has caught up, run:\n"
-        f"  tallystick members activate-spare --as {settings.name} --member {settings.id} "
+        f"{new_node.folder} is ready. To run it while the old node runs, it needs its own "
+        "--peer-port and --api-port. Once the other nodes have added the table below, with their "
+        "own certificate path, and the new node has caught up, run:\n"
+        f"  tallystick members activate-spare --as {quote(settings.name)} --member {settings.id} "
         f"--spare {spare} --vote-key {new_node.keys.vote_key.hex()} "
         f"--tls-key-hash {new_node.keys.tls_key_hash.hex()} "
-        f"--checkpoint-key {new_node.keys.checkpoint_argument}\n"
-        "After activation, update tls_key_hash in the clients' network.json.\n"
-        f"Every other node must add this table, adjusting the certificate path:\n{new_node.peer}"
+        f"--checkpoint-key {new_node.keys.checkpoint_argument} --network {network}\n"
+        f"Then update tls_key_hash in the clients' network.json.\n{new_node.peer}"
     )
     missing_lines = [
         f"Before starting it, restore this from another node or a backup: {error_message}"

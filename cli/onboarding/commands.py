@@ -254,11 +254,20 @@ def host_bank(
     ],
     config: Config,
     as_json: Json = False,
+    fallback: Annotated[
+        bool,
+        typer.Option(
+            "--fallback", help="The bank uses this validator while its usual one is down."
+        ),
+    ] = False,
+    withdraw: Annotated[
+        bool, typer.Option("--withdraw", help="Stop accepting the bank's tokens.")
+    ] = False,
 ) -> None:
-    """Let a bank without a validator use this one. The node accepts the bank's own tokens, only for
-    that bank's accounts.
+    """Let another bank use this validator. The node accepts the bank's own tokens, only for that
+    bank's accounts.
     """
-    from tallystick.cli.onboarding.token_issuers import add_hosted_bank
+    from tallystick.cli.onboarding.token_issuers import add_hosted_bank, remove_hosted_bank
 
     settings = load_node_settings(config)
     if settings.role != "member":
@@ -272,7 +281,11 @@ def host_bank(
                 fail(f"{descriptor} claims the number of {founder.name}")
         if bank.participant != bank_id:
             fail(f"{descriptor} is for bank number {bank.participant}, not {bank_id}")
-        is_new = add_hosted_bank(settings, bank)
+        if withdraw:
+            document = {"bank": bank_id, "removed": remove_hosted_bank(settings, bank_id)}
+            print_result(as_json, document, f"{settings.name} no longer hosts {bank.name}.")
+            return
+        is_new = add_hosted_bank(settings, bank, fallback)
     except (OSError, ValueError, OperationalError, BadFile) as error:
         fail(format_error(error))
     if settings.issuers:

@@ -3,6 +3,7 @@ banks that it hosts.
 """
 
 import json
+import re
 import tomllib
 from collections.abc import Iterable
 from typing import Final
@@ -37,11 +38,14 @@ def check_token_sources(descriptor: PartyDescriptor) -> list[str]:
     return [Issuer(url).url for url in urls]
 
 
-def render_issuer_tables(descriptor: PartyDescriptor, *, is_own: bool) -> str:
+def render_issuer_tables(
+    descriptor: PartyDescriptor, *, is_own: bool, is_fallback: bool = False
+) -> str:
     """Return the `[[issuer]]` tables for one party.
 
     Only the server's own issuer key may grant everything. Any other issuer of a bank acts only for
-    that bank, and cannot read the ledger or operate the node.
+    that bank, and cannot read the ledger or operate the node. At a fallback validator, the
+    bank's key also lets its books service follow the blocks.
     """
     key_url, *provider_urls = check_token_sources(descriptor)
     bank = descriptor.participant or None
@@ -49,10 +53,12 @@ def render_issuer_tables(descriptor: PartyDescriptor, *, is_own: bool) -> str:
     if is_own:
         text = _render_table(descriptor.name, key_url, bank=None, scopes=Scope)
     else:
-        text = _render_table(descriptor.name, key_url, bank, scopes)
-    text += f"keys = {quote_toml(descriptor.token_keys)}\n"
+        key_scopes = scopes | {Scope.READ_BLOCKS} if is_fallback else scopes
+        text = _render_table(descriptor.name, key_url, bank, key_scopes)
+    fallback_line = "fallback = true\n" if is_fallback else ""
+    text += f"keys = {quote_toml(descriptor.token_keys)}\n{fallback_line}"
     for url in provider_urls:
-        text += _render_table(f"{descriptor.name[:56]} sign-on", url, bank, scopes)
+        text += _render_table(f"{descriptor.name[:56]} sign-on", url, bank, scopes) + fallback_line
     return text
 
 
@@ -64,13 +70,15 @@ def _render_table(name: str, url: str, bank: int | None, scopes: Iterable[Scope]
     )
 
 
-def add_hosted_bank(settings: NodeConfig, descriptor: PartyDescriptor) -> bool:
+def add_hosted_bank(
+    settings: NodeConfig, descriptor: PartyDescriptor, is_fallback: bool = False
+) -> bool:
     """Make a node accept a bank's tokens for that bank. Return False if it already does."""
     path = settings.issuers or settings.source.with_name(ISSUERS_FILE)
     if settings.issuers is None and path.exists():
         raise OperationalError(f"{path} exists, but {settings.source} does not use it; remove it")
     providers = () if settings.issuers is None else load_issuers(path)
-    tables = render_issuer_tables(descriptor, is_own=False)
+    tables = render_issuer_tables(descriptor, is_own=False, is_fallback=is_fallback)
     old_text = decode_text(path.read_bytes()) if providers else ""
     old_entries = tomllib.loads(old_text).get("issuer", [])
     new_entries = tomllib.loads(tables)["issuer"]
@@ -89,3 +97,21 @@ def add_hosted_bank(settings: NodeConfig, descriptor: PartyDescriptor) -> bool:
         config_text = decode_text(settings.source.read_bytes())
         write_output(settings.source, f'issuers = "{ISSUERS_FILE}"\n{config_text}'.encode())
     return True
+
+
+def remove_hosted_bank(settings: NodeConfig, bank: int) -> bool:
+    """Remove every issuer that acts only for this bank. Return False if there is none."""
+    if (path := settings.issuers) is None:
+        return False
+    providers = load_issuers(path)
+    head, *tables = re.split(r"(?m)^(?=[ \t]*\[\[ *issuer *\]\])", decode_text(path.read_bytes()))
+    if len(tables) != len(providers):
+        raise OperationalError(f"cannot edit {path}; list its issuers as [[issuer]] tables")
+    kept_tables = [
+        table
+        for table, provider in zip(tables, providers, strict=True)
+        if provider.powers.participant != bank
+    ]
+    if kept_tables != tables:
+        write_output(path, (head + ("".join(kept_tables) or "issuer = []\n")).encode())
+    return kept_tables != tables

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from tallystick.cli.wallet_support.output import escape_controls
+from tallystick.network.wire.transactions import ActivateSpare
 from tallystick.wallet.core.quorum_forecast import QuorumForecast, forecast_quorum
 from tallystick.wallet.core.validator_changes import ValidatorChange
 from tallystick.wallet.errors import WalletError
@@ -23,7 +24,9 @@ RETRY_INTERVAL_S: Final = 0.5
 ForceChange = Annotated[
     bool,
     typer.Option(
-        "--force", help="Change the validator set even if the new set would have no quorum."
+        "--force",
+        help="Change the validator set even if the new set would have no quorum, or a new "
+        "validator's node does not hold its keys.",
     ),
 ]
 
@@ -39,11 +42,21 @@ class NoQuorumAfterChange(WalletError):
     )
 
 
+class KeyNotHeld(WalletError):
+    """The change lists a key that the validator's node does not have, so it was not sent."""
+
+    code = "KEY_NOT_HELD"
+    hint = (
+        "Nothing was sent. Ask the node's operator for its current keys. --force skips this check."
+    )
+
+
 async def check_quorum(wallet: "Wallet", change: ValidatorChange, force: bool) -> None:
     """Warn on stderr unless every validator of the new set is known to be ready.
 
     Raises:
         NoQuorumAfterChange: The network would stop, and `force` is not set.
+        KeyNotHeld: A new validator could never vote, and `force` is not set.
     """
     try:
         forecast = await _wait_for_quorum(wallet, change, 0.0 if force else GRACE_PERIOD_S)
@@ -54,6 +67,14 @@ async def check_quorum(wallet: "Wallet", change: ValidatorChange, force: bool) -
         return
     if forecast.would_stop and not force:
         raise NoQuorumAfterChange(f"this change would stop the network. {forecast.describe()}")
+    new_ids = (
+        [change.spare]
+        if isinstance(change, ActivateSpare)
+        else [entry.id for entry in change.joining]
+    )
+    for node_id in new_ids:
+        if (obstacle := forecast.obstacles.get(node_id)) and obstacle.lacks_key and not force:
+            raise KeyNotHeld(f"validator {node_id} {obstacle.reason}")
     if forecast.would_stop:
         _warn(f"this change will stop the network. {forecast.describe()}")
     elif forecast.ready_count < forecast.quorum:

@@ -14,7 +14,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.checkpoints import parse_height
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
-from tallystick.node.api.route_terms import ALL_READERS, NEEDED
+from tallystick.node.api.route_terms import BLOCK_READERS, NEEDED
 from tallystick.server import bounds
 from tallystick.server.http.route import RouteTable
 
@@ -29,7 +29,7 @@ ROUTES: Final = RouteTable(media_types=(_CONTENT_TYPE,))
 @ROUTES.add(
     "blocks",
     "GET /v1/blocks",
-    ALL_READERS,
+    BLOCK_READERS,
     query={
         "from": f"The height of the first block. {NEEDED}",
         "wait_ms": (
@@ -59,7 +59,7 @@ async def get_blocks(request: web.Request) -> web.Response:
 @ROUTES.add(
     "incoming_findings",
     "GET /v1/incoming-findings",
-    ALL_READERS,
+    BLOCK_READERS,
     query={
         "height": f"The height of a block that has findings. {NEEDED}",
         "after": "Return only blocks above this height. The default is 0.",

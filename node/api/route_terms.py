@@ -9,6 +9,7 @@ SUBMITTERS = frozenset({Scope.SUBMIT})
 READERS = frozenset({Scope.READ_OWN, Scope.READ_ALL})
 ACCOUNT_READERS = READERS | {Scope.READ_ACCOUNTS}
 ALL_READERS = frozenset({Scope.READ_ALL})
+BLOCK_READERS = ALL_READERS | {Scope.READ_BLOCKS}
 ANYBODY_KNOWN = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE})
 """Scopes that may read network-wide data, such as the genesis document and checkpoints."""
 OPERATORS = frozenset({Scope.OPERATE})

@@ -164,11 +164,13 @@ class ScoredSubmitter:
         participant: ParticipantId | None,
         timeout_s: float,
         payee_credentials: Mapping[bytes, str] = NO_CREDENTIALS,
+        is_fallback: bool = False,
     ) -> tuple[Answer, ...]:
         """Have the payments assessed, then submit all transactions like `ports.Submitter`.
 
         `payee_credentials` are by encoded payment. Only a service that screens the payment gets
-        them. A payment that still waits for a service at the timeout is "pending".
+        them. A payment that still waits for a service at the timeout is "pending". At a bank's
+        fallback validator it is refused instead, so that it is never ordered without its result.
         """
         needs = self.rules.find_needs(bodies, participant)
         if not needs:
@@ -177,7 +179,11 @@ class ScoredSubmitter:
         delayed = {raw: self._delayed[raw] for raw in needs if raw in self._delayed}
         needs = {raw: need for raw, need in needs.items() if raw not in delayed}
         answers, outages = await self._assess(
-            needs, min(timeout_s, QUEUE_S_MAX), payee_credentials, self._outage_wait_s > 0
+            needs,
+            min(timeout_s, QUEUE_S_MAX),
+            payee_credentials,
+            self._outage_wait_s > 0,
+            is_fallback,
         )
         if len(self._delayed) + len(outages) > QUEUED_PAYMENTS_MAX:
             answers |= _refuse_as_overloaded(outages)
@@ -222,6 +228,7 @@ class ScoredSubmitter:
         queue_s: float,
         credentials: Mapping[bytes, str],
         may_wait: bool,
+        is_fallback: bool = False,
     ) -> tuple[dict[bytes, Answer], dict[bytes, AssessmentQueue]]:
         """Have payments assessed, and return those that cannot be ordered now: the refused ones,
         and with `may_wait` those that must wait for a service that is down, with its queue.
@@ -230,6 +237,8 @@ class ScoredSubmitter:
         if self._score_client or self._screening_client:
             await progress.collect_attestations(self._assign_to_urls(needs, credentials))
         await progress.collect_attestations(self._assign_to_services(progress, credentials))
+        if is_fallback:
+            self._refuse_without_service(progress)
         outages = {
             raw: queue
             for raw, queues in progress.outages.items()
@@ -316,6 +325,15 @@ class ScoredSubmitter:
                     credential = credentials.get(raw, "") if service in need.screeners else ""
                     assignments[queue].append(QueuedPayment(raw, need, credential))
         return assignments
+
+    def _refuse_without_service(self, progress: _Progress) -> None:
+        detail = "The bank's fraud service is not connected to this node."
+        for raw, need in progress.needs.items():
+            queues = map(self.get_queue, need.services - progress.attesters[raw])
+            is_absent = progress.outages.get(raw) or not all(queue.is_connected for queue in queues)
+            if need.is_strict and is_absent:
+                refusal = Answer("refused", body_id(raw), RejectReason.NOT_READY, detail)
+                progress.refusals.setdefault(raw, refusal)
 
     def _count_results(self, progress: _Progress, waiting: Container[bytes]) -> None:
         """Count the payments that proceed, and log each service that is absent."""

@@ -375,9 +375,9 @@ async def _submit_within_quota(
         quotas.consume_transactions(principal_name, bank, len(bodies))
     with quotas.waiting.reserve(principal_name, 1):
         timeout_s = timeout_ms / 1000
-        if payee_credentials and dependencies.assessor is not None:
+        if (payee_credentials or principal.is_fallback) and dependencies.assessor is not None:
             answers = await dependencies.assessor.submit(
-                bodies, wait, bank, timeout_s, payee_credentials
+                bodies, wait, bank, timeout_s, payee_credentials, principal.is_fallback
             )
         else:
             answers = await submitter.submit(bodies, wait, bank, timeout_s)

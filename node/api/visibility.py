@@ -9,6 +9,8 @@ Account ids are derived from public numbers, so responses may distinguish anothe
 whether another bank's account has used an id.
 """
 
+from collections.abc import Iterable
+from dataclasses import replace
 from typing import Final
 
 from tallystick.contracts.state import MEMBERS_KEY
@@ -22,6 +24,7 @@ from tallystick.network.proofs.receipts import Receipt, Status, redact_for_custo
 from tallystick.network.proofs.state_records import PER_ACCOUNT_PREFIXES, find_record_owner_bank
 from tallystick.network.wire.errors import Refused, require_present
 from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.membership import MemberEntry
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Attest,
@@ -47,6 +50,15 @@ because they also contain the hidden rows.
 """
 
 _STATES_AWAITING_PARTY: Final = (PendingState.CAPTURE, PendingState.COUNTERPARTY)
+
+
+def restrict_block_access(voters: Iterable[MemberEntry], principal: Principal) -> Principal:
+    """Let another bank follow the blocks only while its own validator receives them anyway."""
+    if not principal.is_fallback or any(
+        voter.participant == principal.participant for voter in voters
+    ):
+        return principal
+    return replace(principal, scopes=principal.scopes - {Scope.READ_BLOCKS})
 
 
 def is_bank_or_supervisor(principal: Principal, bank: int) -> bool:
@@ -93,7 +105,8 @@ def check_record_access(reader: Ledger, principal: Principal, key: bytes) -> Non
         raise Refused(
             RejectReason.FORBIDDEN, "This record requires the scope read:own or read:all."
         )
-    if key == INCOMING_HEAD_KEY:  # it would show a payer's bank which blocks have findings
+    # It would show a payer's bank which blocks have findings.
+    if key == INCOMING_HEAD_KEY and Scope.READ_BLOCKS not in principal.scopes:
         raise Refused(RejectReason.FORBIDDEN, "This record requires the scope read:all.")
     for prefix in PER_ACCOUNT_PREFIXES:
         if key.startswith(prefix):

@@ -41,6 +41,7 @@ _FIELDS: Final = frozenset(
         "revoked",
         "proxy",
         "internal_url",
+        "fallback",
     }
 )
 _LOGIN_FIELDS: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
@@ -102,20 +103,20 @@ def load_issuers(path: Path) -> tuple[IdentityProviderConfig, ...]:
 
     Each `[[issuer]]` table has `name`, `url`, `participant` and `scopes`, and optionally
     `authority`, `certificates`, `audience`, `scope_claims`, `keys`, `revoked`, `proxy`,
-    `internal_url` and `[issuer.people]`. Raises `ValueError` if the file is invalid and `OSError`
-    if it cannot be read.
+    `internal_url`, `fallback` and `[issuer.people]`. `issuer = []` trusts no provider. Raises
+    `ValueError` if the file is invalid and `OSError` if it cannot be read.
     """
     try:
         document = tomllib.loads(path.read_bytes().decode("utf-8-sig"))
     except ValueError as error:
         raise ValueError(f"{path}: is not valid TOML: {error}") from None
-    entries = document.pop("issuer", [])
+    entries = document.pop("issuer", None)
     if document:
         raise ValueError(
             f"{path}: unknown field {min(document)}; list each identity provider in an [[issuer]] "
             "table"
         )
-    if not isinstance(entries, list) or not 1 <= len(entries) <= bounds.ISSUERS_MAX:
+    if not isinstance(entries, list) or len(entries) > bounds.ISSUERS_MAX:
         raise ValueError(f"{path}: must contain 1 to {bounds.ISSUERS_MAX} [[issuer]] tables")
     providers = tuple(
         _parse_provider(entry, path.parent, f"{path}: issuer {index}")
@@ -153,7 +154,11 @@ def _parse_provider(
     revoked = entry.get("revoked", [])
     if not isinstance(revoked, list) or not all(isinstance(item, str) for item in revoked):
         raise ValueError(f"{context}: revoked must be a list of token ids (jti claims)")
-    permissions = ProviderPermissions(parse_known_scopes(scopes), participant, frozenset(revoked))
+    if not isinstance(is_fallback := entry.get("fallback", False), bool):
+        raise ValueError(f"{context}: fallback must be true or false")
+    permissions = ProviderPermissions(
+        parse_known_scopes(scopes), participant, frozenset(revoked), is_fallback
+    )
     authority = _parse_file_path(entry, "authority", folder, context)
     certificates = _parse_file_path(entry, "certificates", folder, context)
     login = None

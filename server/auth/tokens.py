@@ -55,6 +55,8 @@ class Scope(StrEnum):
     """Read only the accounts listed in the token. This is a separate scope because older nodes
     ignore the account list and would expose the whole bank under `read:own`.
     """
+    READ_BLOCKS = "read:blocks"
+    """Only follow the certified blocks, as a books service does."""
     READ_METRICS = "read:metrics"
     """Read only `/metrics`, so that Prometheus needs no access to payment data."""
     OPERATE = "operate"
@@ -88,6 +90,8 @@ class Principal:
     """The identity provider's URL, or empty if its keys come from a JWKS file."""
     provider_permissions: str = field(default="", compare=False)
     """The provider's permissions when the token was verified, as `ProviderPermissions.text`."""
+    is_fallback: bool = False
+    """Whether the principal's bank uses this node only in place of its usual one."""
 
     @property
     def is_customer(self) -> bool:
@@ -106,11 +110,14 @@ class ProviderPermissions:
     """The only bank that the provider may issue tokens for, or None for any bank."""
     revoked: frozenset[str] = frozenset()
     """The `jti` claims of the provider's tokens that are no longer accepted."""
+    is_fallback: bool = False
+    """See `Principal.is_fallback`."""
 
     @property
     def text(self) -> str:
         """A canonical string for comparing permissions."""
-        return f"{self.participant} {' '.join([*sorted(self.scopes), *sorted(self.revoked)])}"
+        terms = [*sorted(self.scopes), *sorted(self.revoked), *["fallback"] * self.is_fallback]
+        return f"{self.participant} {' '.join(terms)}"
 
 
 class KnownIssuer(Protocol):
@@ -370,7 +377,10 @@ def _restrict_to_provider(principal: Principal, issuer: KnownIssuer, issuer_url:
             f"The token is for participant {principal.participant}, but its identity provider "
             f"may issue tokens only for participant {bank}."
         )
-    scopes = principal.scopes & issuer.permissions.scopes
+    scopes = principal.scopes
+    if issuer.permissions.is_fallback and Scope.READ_ALL in scopes and not principal.accounts:
+        scopes |= {Scope.READ_BLOCKS, Scope.READ_OWN}  # the part that a books service needs
+    scopes &= issuer.permissions.scopes
     if principal.accounts and Scope.READ_ACCOUNTS not in scopes:
         scopes -= {Scope.READ_OWN, Scope.READ_ALL}
     _, _, subject = principal.name.partition(":")
@@ -381,6 +391,7 @@ def _restrict_to_provider(principal: Principal, issuer: KnownIssuer, issuer_url:
         participant=principal.participant if bank is None else bank,
         issuer=issuer_url,
         provider_permissions=issuer.permissions.text,
+        is_fallback=issuer.permissions.is_fallback,
     )
 
 

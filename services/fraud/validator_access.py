@@ -71,10 +71,11 @@ class ValidatorAccess:
         if not isinstance(token, AppToken):  # An application's token renews itself.
             token = read_token(token_path)
         self.endpoints.credentials = Credentials(token)
-        if network.endpoints == tuple(validator.entry for validator in self.validators):
+        entries = (*network.endpoints, *network.fallbacks)
+        if entries == tuple(validator.entry for validator in self.validators):
             return
         old_endpoints = self.endpoints
-        self.endpoints = self.endpoints.like(network.endpoints)
+        self.endpoints = self.endpoints.like(entries)
         digester = Digester(Domain(chain_of(network_hash), network_hash))
         self._credential_checker = Badges(
             self.endpoints, Checker(self._genesis, self.endpoints), digester, unix_ms

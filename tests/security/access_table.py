@@ -33,6 +33,7 @@ CALLERS: Mapping[str, Caller | None] = {
     "read:own": Caller("read:own"),
     "read:all": Caller("read:all", bank=None),
     "read:accounts": Caller("read:accounts", account="own"),
+    "read:blocks": Caller("read:blocks", bank=None),
     "read:metrics": Caller("read:metrics", bank=None),
     "operate": Caller("operate", bank=None),
     "gateway": Caller("gateway"),
@@ -88,6 +89,7 @@ COMMON = HEALTH | {"GET /openapi.json": allow(EVERYONE), "GET /metrics": allow(M
 HIDDEN_FROM_STRANGERS = allow(OWNERS) | allow(OTHER_BANK_CALLERS, 404)
 OWN_CASE = allow(OWN_OFFICERS) | allow({"other bank"}, 404)
 INCOMING = {"GET /v1/incoming-findings": allow(SUPERVISORS, 400)}  # the request names no block
+FOLLOWERS = SUPERVISORS | {"read:blocks"}
 LEDGER_READS = {
     **for_routes(
         allow(OWNERS - {"read:accounts"}),
@@ -127,7 +129,8 @@ NODE = {
     **COMMON,
     **CLIENTS,
     **LEDGER_READS,
-    **INCOMING,
+    "GET /v1/blocks": allow(FOLLOWERS),
+    "GET /v1/incoming-findings": allow(FOLLOWERS, 400),
     "POST /v1/transactions": allow(SUBMITTERS - OTHER_BANK_CALLERS),
     "GET /v1/feed": allow(INSTITUTIONS, 400),  # the network is not confidential
     "POST /v1/assessments": allow(INSTITUTIONS, 400),  # the request has no key proof

@@ -20,6 +20,7 @@ from tallystick.node.core import messages
 from tallystick.node.core.ledger.block_data import BlockData
 from tallystick.node.core.sync.checkpoints import Share
 from tallystick.node.maintenance.disaster.report import SignedReport
+from tallystick.node.spare_activation import ActivationStatus
 
 DESIGN = Path(__file__).resolve().parents[2] / "network" / "DESIGN.md"
 TYPES_BY_CHANNEL = {
@@ -31,7 +32,7 @@ TYPES_BY_CHANNEL = {
 }
 FEED_TYPES = (BlockRangeResponse, BlockRange, FeedPage, SignedFeedSummary, IncomingBatch, EpochPage)
 FILE_TYPES = (SignedReport,)
-REPORT_TYPES = (SurveyedNode, AddressDescriptor)
+REPORT_TYPES = (SurveyedNode, AddressDescriptor, ActivationStatus)
 ROW = re.compile(r"^\| `([\w.]+)` \| (.+?) \| \S.* \|$", re.MULTILINE)
 
 

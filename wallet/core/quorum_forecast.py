@@ -28,6 +28,8 @@ class Obstacle:
     """A predicate, such as "has halted"."""
     is_certain: bool = True
     """False if the validator may be ready nevertheless."""
+    lacks_key: bool = False
+    """True if the node is running, and reports other keys than the listed ones."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,7 +181,9 @@ def _find_obstacle(
             return Obstacle("is connected to other nodes, but could not be asked", False)
         return Obstacle("is not running, or not connected to its peers")
     if node.tls_key_hash != validator.tls_key_hash:
-        return Obstacle(f"runs with another TLS key than {validator.tls_key_hash[:16]}")
+        return Obstacle(
+            f"runs with another TLS key than {validator.tls_key_hash[:16]}", lacks_key=True
+        )
     if node.contact == "maintenance":
         return Obstacle("is downloading a snapshot or being repaired")
     if node.report is None:
@@ -189,9 +193,9 @@ def _find_obstacle(
         return Obstacle("has halted")
     keys = next((keys for keys in report.keys if keys.vote_key == validator.vote_key), None)
     if keys is None:
-        return Obstacle(f"cannot sign with the vote key {validator.vote_key[:16]}")
+        return Obstacle(f"cannot sign with the vote key {validator.vote_key[:16]}", lacks_key=True)
     if checkpoint_key and keys.checkpoint_key not in ("", checkpoint_key):
-        return Obstacle(f"does not hold the checkpoint key {checkpoint_key[:16]}")
+        return Obstacle(f"does not hold the checkpoint key {checkpoint_key[:16]}", lacks_key=True)
     if (
         head is not None
         and head.height - report.height > BEHIND_BLOCKS_MAX

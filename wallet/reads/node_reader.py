@@ -431,7 +431,7 @@ class Reader:
         """Return a block height that at least one honest node has reached: the lowest height
         reported by f+1 nodes. Return 0 on timeout.
         """
-        required_count = self._checker.members.faults + 1
+        required_count = min(self._checker.members.faults + 1, len(self._endpoints.primary_pins))
         # Keyed by TLS key, because two load balancer connections may reach the same node.
         heights: dict[bytes, int] = {}
         try:
@@ -442,10 +442,7 @@ class Reader:
                     await self._collect_heights(heights, required_count, timeout_s)
         except TimeoutError:
             return 0
-        known_keys = {pin for endpoint in self._endpoints.all for pin in endpoint.entry.pins}
-        if len(heights) < min(required_count, len(known_keys)):
-            return 0
-        return min(heights.values(), default=0)
+        return min(heights.values(), default=0) if len(heights) >= required_count else 0
 
     async def _collect_heights(
         self, heights: dict[bytes, int], required_count: int, timeout_s: float

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.transport import request_ids
-from tallystick.wallet.transport.network_file import Balancer, EndpointEntry
+from tallystick.wallet.transport.network_file import Balancer, EndpointEntry, FallbackEntry
 from tallystick.wallet.transport.tls import (
     Credentials,
     authorization_header,
@@ -185,6 +185,10 @@ class Endpoint:
     def name(self) -> str:
         return self.entry.name
 
+    @property
+    def is_fallback(self) -> bool:
+        return isinstance(self.entry, FallbackEntry)
+
     def pace(self, work: str) -> Pace:
         """Return the node's latency record for a request type."""
         return self.paces.get(work) or self.paces.setdefault(work, Pace())
@@ -235,6 +239,13 @@ class Endpoints:
         about a particular node, such as its status; other requests use `all`.
         """
         return self._direct or self.all
+
+    @property
+    def primary_pins(self) -> frozenset[bytes]:
+        """The TLS key hashes of all nodes except fallbacks, which must never be needed."""
+        return frozenset(
+            pin for endpoint in self.all if not endpoint.is_fallback for pin in endpoint.entry.pins
+        )
 
     @property
     def balanced(self) -> bool:
@@ -294,7 +305,7 @@ class Endpoints:
         healthy = [
             endpoint
             for endpoint in self.ordered(work)
-            if endpoint.rests_until_s <= now_s and not endpoint.failures
+            if endpoint.rests_until_s <= now_s and not (endpoint.failures or endpoint.is_fallback)
         ]
         slow_threshold_s = self._slow_threshold_s(healthy, work)
         return [
@@ -468,6 +479,10 @@ class Endpoints:
                 # If the retry was not sent, return the 401: the node did receive the first request.
                 if error.sent:
                     raise
+        if endpoint.is_fallback and response.status in (401, 403):
+            # Its operator may have withdrawn consent. That says nothing about the token's rights.
+            message = f"this fallback validator denies the token access (HTTP {response.status})"
+            raise Silent(endpoint.name, message, sent=False)
         return response
 
     async def _send_request(

@@ -84,6 +84,10 @@ class Balancer(EndpointEntry, frozen=True, kw_only=True):
         return next((server.name for server in self.behind if server.pin == key), self.name)
 
 
+class FallbackEntry(EndpointEntry, frozen=True):
+    """Another operator's validator, which stands in while the usual endpoints are down."""
+
+
 class ShardEntry(EndpointEntry, frozen=True, kw_only=True):
     """An instance of the books service that has only some banks' data."""
 
@@ -113,6 +117,8 @@ class _Document(Struct, frozen=True):
     book_shards: Any = ()
     """Separate from `books`, because earlier releases assume that those have every bank."""
     confidential: Any = False
+    fallbacks: Annotated[tuple[FallbackEntry, ...], Meta(max_length=bounds.MEMBERS_MAX)] = ()
+    """Separate from `endpoints`, because earlier releases would wait for both to agree."""
 
 
 class NetworkFile(Struct, frozen=True):
@@ -133,6 +139,8 @@ class NetworkFile(Struct, frozen=True):
     """The instances of the books service that are limited to some banks."""
     confidential: bool = False
     """Whether the file declares that each bank may see only its own payments."""
+    fallbacks: tuple[FallbackEntry, ...] = ()
+    """Other operators' validators, which the wallet uses if no endpoint responds in time."""
 
     @property
     def books_instances(self) -> tuple[EndpointEntry, ...]:
@@ -160,7 +168,9 @@ class NetworkFile(Struct, frozen=True):
             document = msgspec.json.decode(content, type=_Document)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise BadFile(f"{path} is not a valid network file: {error}") from None
-        names = [entry.name for entry in (*document.endpoints, *document.observers)]
+        names = [
+            entry.name for entry in (*document.endpoints, *document.observers, *document.fallbacks)
+        ]
         if len(set(names)) != len(names):
             raise BadFile(f"{path}: two endpoints have the same name")
         genesis = load_genesis(path.parent / document.genesis)
@@ -183,6 +193,7 @@ class NetworkFile(Struct, frozen=True):
             books_balancers=_build_balancers(balancer_urls.books, books),
             book_shards=shards,
             confidential=document.confidential is True,
+            fallbacks=document.fallbacks,
         )
 
 

@@ -10,13 +10,16 @@ from tallystick.wallet.verification.response_checks import Checker
 
 class ResponseQuorum:
     """Counts how many distinct validators gave a response, identifying each by its TLS key. A
-    validator with two addresses counts once, and a load balancer's own key does not count.
+    validator with two addresses counts once, and a load balancer's own key does not count. A
+    fallback validator can respond in place of another, but does not raise the number needed.
     """
 
     def __init__(self, checker: Checker, endpoints: Endpoints) -> None:
-        known_pins = frozenset[bytes]().union(*(endpoint.entry.pins for endpoint in endpoints.all))
-        self._keys = frozenset(filter(checker.is_member, known_pins)) or known_pins
-        self.needed = max(1, min(checker.members.faults + 1, len(self._keys)))
+        known_pins = endpoints.primary_pins
+        primary_keys = frozenset(filter(checker.is_member, known_pins)) or known_pins
+        fallback_keys = {endpoint.entry.pin for endpoint in endpoints.all if endpoint.is_fallback}
+        self._keys = primary_keys | fallback_keys
+        self.needed = max(1, min(checker.members.faults + 1, len(primary_keys)))
         """The number of matching responses required: f+1, or fewer if fewer validators are
         known.
         """

@@ -263,7 +263,7 @@ def load_network_file(config: BooksConfig) -> NetworkFile:
 
 def select_nodes(network: NetworkFile, names: Sequence[str]) -> tuple[EndpointEntry, ...]:
     """Return the named nodes in the given order, or all nodes (observers last) if `names` is
-    empty.
+    empty. The fallback validators follow in either case.
     """
     entries_by_name = {entry.name: entry for entry in (*network.endpoints, *network.observers)}
     if unknown := [name for name in names if name not in entries_by_name]:
@@ -271,7 +271,8 @@ def select_nodes(network: NetworkFile, names: Sequence[str]) -> tuple[EndpointEn
             f"unknown nodes in `follow`: {', '.join(unknown)}; network.json lists "
             f"{', '.join(entries_by_name)}"
         )
-    return tuple(entries_by_name[name] for name in names) or tuple(entries_by_name.values())
+    entries = [entries_by_name[name] for name in names] or entries_by_name.values()
+    return (*entries, *network.fallbacks)
 
 
 def read_token(path: Path) -> str | AppToken:

@@ -9,8 +9,8 @@ from tallystick import LocalSigner
 from tallystick.cli.bank.instances import select_instance, write_instance_settings
 from tallystick.cli.bank.services import list_services
 from tallystick.cli.bank.settings import SettingsFile, read_bank_settings
-from tallystick.cli.bank.settings_edits import apply_edits, merge_values
 from tallystick.cli.bank.setup_approval import SetupApproval, Step
+from tallystick.cli.operator_support.settings_edits import apply_edits, merge_values
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import account_id
@@ -236,6 +236,20 @@ def test_new_plan_keeps_only_signatures_that_still_apply(tmp_path, key, now_ms, 
     plan.adopt_signatures(SetupApproval.read(tmp_path / "file", DIGESTER), now_ms)
     assert plan.steps[0].approval.missing == missing
     assert plan.bank_file_missing == 0
+
+
+def test_copies_of_a_plan_merge_only_if_equal_and_validly_signed() -> None:
+    plan = build_approval(CARLA.key, b"1" * 32, [ANNA])
+    with pytest.raises(Refused, match="different plans"):
+        plan.merge(build_approval(CARLA.key, b"2" * 32, [DEV]))
+    forged = build_approval(CARLA.key, b"1" * 32, [DEV])
+    forged.bank_file = structs.replace(forged.bank_file, signatures=(bytes(64),))
+    with pytest.raises(Refused, match="invalid"):
+        plan.merge(forged)
+    for signers in ([ANNA], [DEV]):
+        plan.merge(build_approval(CARLA.key, b"1" * 32, signers))
+    assert plan.count_missing() == {"root": 0, "approvers": 0}
+    verify_bank_file(plan.bank_file, DIGESTER, [ANNA.key, DEV.key], 2, NOW_MS)
 
 
 def test_signer_is_told_that_an_appointment_ends_dual_approval() -> None:

@@ -105,6 +105,7 @@ def test_spare_node_uses_own_paths_for_any_config_format(
         ('"data"', f"'{old_dir}/data'"),
         ('"keys/vote.key"', f'"{old_dir}/keys/vote.key"'),
         ("file:keys/storage.key", f"file:{old_dir}/keys/storage.key"),
+        ("[storage]\n", f"[storage]\narchive = '{tmp_path}/archive'\n"),
     ):
         assert old in text
         text = text.replace(old, new, 1)
@@ -117,6 +118,7 @@ def test_spare_node_uses_own_paths_for_any_config_format(
     assert (new_config.id, new_config.peer_port, new_config.api_port) == (501, 7_001, 7_002)
     assert new_config.data == folder / "data"
     assert new_config.vote_key == folder / "keys" / "vote.key"
+    assert new_config.storage.archive not in (None, old_config.storage.archive)
     assert new_config.storage.key == "file:keys/storage.key"
     assert [peer.id for peer in new_config.peers] == [peer.id for peer in old_config.peers]
 
@@ -158,6 +160,7 @@ def test_prepare_spare_prints_activation_command(old_config: NodeConfig) -> None
         "tallystick members activate-spare --as bank-b --member 1 --spare 600 --vote-key "
         in result.output.replace("\n", " ")
     )
+    assert f" --network {old_config.genesis.parent.resolve()}\n" in result.output
     assert (folder / "keys" / "guard").is_file()
     invalid = CliRunner().invoke(
         membership.app,

@@ -56,13 +56,13 @@ def test_change_is_refused_until_new_set_has_quorum(
     def run(*args: object):
         return CliRunner().invoke(app, list(map(str, args)), env=env, catch_exceptions=False)
 
-    def read_refusal(*args: object) -> str:
+    def read_refusal(*args: object, code: str = "NO_QUORUM_AFTER_CHANGE") -> str:
         wait_for_connections(network)
         with monkeypatch.context() as patch:
             patch.setattr(quorum_check, "GRACE_PERIOD_S", 0)
             result = run(*args, "--json")
         error = json.loads(result.stdout)["error"]
-        assert (result.exit_code, error["code"]) == (4, "NO_QUORUM_AFTER_CHANGE")
+        assert (result.exit_code, error["code"]) == (4, code)
         return error["sentence"]
 
     activate = ["members", "activate-spare", "--member", 1, "--spare", 501]
@@ -73,6 +73,7 @@ def test_change_is_refused_until_new_set_has_quorum(
     try:
         network.start()
         wait_until(lambda: len(network.node("bank-b").driver.status().peers_up) == 3)
+        assert "501 cannot sign" in read_refusal(*activate, "11" * 32, code="KEY_NOT_HELD")
         network.stop_node("bank-d")
         network.fund(network.account("bank-a"), "1.00")
         assert run(*activate, vote_key, "--approvals", approval).exit_code == 0
@@ -91,7 +92,12 @@ def test_change_is_refused_until_new_set_has_quorum(
         assert "3 of 4 validators, and has 2 ready" in read_refusal("approval", "send", approval)
 
         network.start_node("spare")
-        env["TALLYSTICK_NETWORK"] = str(network.folder)  # the change retires bank B's own node
+        wait_for_connections(network)
+        network_file["endpoints"][0] |= {  # the spare relays its own activation
+            "url": f"https://127.0.0.1:{port + 1}",
+            "tls_key_hash": spare.keys.tls_key_hash.hex(),
+        }
+        (network.folder / "own.json").write_text(json.dumps(network_file))
         result = run("approval", "send", approval, "--json")
         assert (result.exit_code, json.loads(result.stdout)["outcome"]) == (0, "settled")
         assert "Validator 3 (bank-d) is not running" in result.stderr

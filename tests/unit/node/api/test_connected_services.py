@@ -18,6 +18,7 @@ from tallystick.node.api import assessment_queue
 from tallystick.node.api.assessment_exchange import _authenticate_service
 from tallystick.node.api.dependencies import Network
 from tallystick.node.api.scored_submitter import ScoredSubmitter
+from tallystick.node.api.visibility import restrict_block_access
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tallystick.server.auth.tokens import Principal, Scope
@@ -89,6 +90,28 @@ async def test_concurrent_submissions_are_assessed_and_ordered_in_one_batch(harn
     assert sorted(raws for raws, _ in node.ordering.submissions[1:]) == sorted(
         [payments[:2], payments[2:]]
     )
+
+
+async def test_fallback_validator_orders_screened_payment_only_with_its_result(harness, node):
+    payment = make_transfer(harness)
+    node.queue._running_until_s = 0
+    (answer,) = await node.start([payment], is_fallback=True)
+    assert (answer.reason, node.ordering.submissions) == (RejectReason.NOT_READY, [])
+    node.queue.renew_lease(3_600)
+    task = node.start([payment], is_fallback=True)
+    attestations = [make_assessment(harness, payment)]
+    node.queue.complete_batch((await node.take_batch()).batch, attestations, 1)
+    await task
+    assert [raws for raws, _ in node.ordering.submissions] == [attestations, [payment]]
+
+
+def test_other_bank_follows_blocks_only_while_it_has_a_validator(harness):
+    voters = Network(harness.genesis).voters
+    scopes = frozenset({Scope.READ_BLOCKS})
+    guest = Principal("", scopes, voters[0].participant, is_fallback=True)
+    assert restrict_block_access(voters, guest).scopes == scopes
+    others = [voter for voter in voters if voter.participant != guest.participant]
+    assert restrict_block_access(others, guest).scopes == frozenset()
 
 
 async def test_unprocessed_payments_are_resent_to_service(harness, node):

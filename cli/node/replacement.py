@@ -1,0 +1,101 @@
+"""The `tallystick members replace` command, with which a bank replaces its lost validator.
+
+It needs no running node of the bank, and no token. The spare's folder and the ledger are the only
+state, so an interrupted command continues from them.
+"""
+
+import asyncio
+import os
+from dataclasses import replace
+from json import dumps, loads
+from pathlib import Path
+from typing import Annotated
+from urllib.parse import urlsplit
+
+import typer
+
+from tallystick.cli.operator_support.options import Config, VoteKey, load_node_settings
+from tallystick.cli.wallet_support.options import Json, Payer, Timeout
+from tallystick.cli.wallet_support.output import show_json
+from tallystick.common.address import HostPort
+from tallystick.common.atomic_files import sync_folder, write_output
+from tallystick.network.transport.tls import spki_hash
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.config import NodeConfig
+from tallystick.wallet.tabular.text_encoding import to_utf8
+
+
+def replace_validator(
+    config: Config,
+    spare: Annotated[int, typer.Option(help="Your bank's spare id. See `record show members`.")],
+    vote_key: VoteKey = "",
+    *,
+    options: Payer,
+    timeout: Timeout = 60.0,
+    json: Json = False,
+) -> None:
+    """Replace your bank's lost or stopped validator with a new node that uses your spare id.
+
+    Creates the keys, sends the activation directly to the other validators, downloads the ledger,
+    and puts the new node in place of the old one, also in network.json. Your bank's root account
+    signs. To finish after an interruption or after signing --approvals, run the command again.
+    """
+    from tallystick.cli.bootstrap.spare_node import prepare_spare
+    from tallystick.cli.ledger.progress_output import ProgressDisplay
+    from tallystick.cli.node.activation import activate_spare
+    from tallystick.cli.node.join import download_ledger
+    from tallystick.node.storage.folder_lock import is_folder_locked
+    from tallystick.server.process.log_setup import configure_logging
+
+    configure_logging("replace", "error")
+    config = config.absolute()
+    folder = config.parent.with_name(f"{config.parent.name}-{spare}")
+    retired = folder.with_name(f"{config.parent.name}-retired")
+    if retired.exists() and folder.exists() and not config.parent.exists():
+        folder.rename(config.parent)  # interrupted between the two renames below
+    old = new = load_node_settings(config, files=False)
+    if old.id != spare:
+        if retired.exists():
+            raise OperationalError(f"{retired} is left from an earlier replacement; remove it")
+        if not (folder / "node.toml").exists():
+            prepare_spare(old, spare, folder, 0, 0, vote_key)
+        new = load_node_settings(folder / "node.toml")
+        if is_folder_locked(old.data) or is_folder_locked(new.data):
+            raise OperationalError(f"stop the node in {config.parent}, and any in {folder}, first")
+        asyncio.run(activate_spare(old.id, new, options, timeout or float("inf"), json))
+        # With an archive, the download includes old transactions, which the books service needs.
+        storage = replace(new.storage, archive=new.storage.archive or new.data / "archive")
+        display = ProgressDisplay(json)
+        asyncio.run(download_ledger(replace(new, storage=storage), display, has_signed=False))
+        display.finish()
+        # Data outside the folder belongs to a system service, whose unit names the old paths.
+        if old.data.is_relative_to(config.parent) and not config.parent.is_mount():
+            config.parent.rename(retired)
+            folder.rename(config.parent)
+            sync_folder(folder.parent)
+            new = load_node_settings(config)
+    network = options.network / "network.json" if options.network.is_dir() else options.network
+    for path in filter(Path.exists, (network, network.with_name("operators.json"))):
+        _update_endpoint(path, new)
+    if json:
+        show_json({"member": spare, "config": str(new.source)})
+    else:
+        typer.echo(
+            f"Validator {spare} is ready. Start it from {new.source}, and back up its keys. Destroy "
+            "the old node's keys."
+        )
+
+
+def _update_endpoint(path: Path, node: NodeConfig) -> None:
+    """Point the entry with the node's name to the node."""
+    document = loads(to_utf8(path.read_bytes()))
+    for entry in document["endpoints"]:
+        if entry["name"] == node.name:
+            key_hash = spki_hash(node.tls_certificate.read_bytes()).hex()
+            address = HostPort(
+                urlsplit(entry["url"]).hostname or "", node.advertised_api_port or node.api_port
+            )
+            entry |= {"node": node.id, "tls_key_hash": key_hash, "url": f"https://{address}"}
+            if "certificate" in entry:
+                entry["certificate"] = os.path.relpath(node.tls_certificate, path.parent)
+    write_output(path, dumps(document, indent=2).encode() + b"\n")
