@@ -82,6 +82,7 @@ from tallystick.wallet.transport.connection import Connecting
 from tallystick.wallet.transport.endpoints import PATIENCE, Endpoints, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.tls import Credentials
+from tallystick.wallet.verification.network_follower import NetworkFollower
 from tallystick.wallet.verification.payee_credentials import Badges
 from tallystick.wallet.verification.response_checks import Checker
 
@@ -173,6 +174,7 @@ class Wallet(
             watched=self.network.observers,
             behind=self.network.endpoints if self.network.balancers else (),
         )
+        self.endpoints.on_unreachable = NetworkFollower(self.network)
         self.checker = Checker(genesis, self.endpoints)
         self.own_account = self._find_account(account)
         books_instances = self.network.books_instances

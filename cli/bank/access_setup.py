@@ -15,7 +15,7 @@ from tallystick.cli.bank.role_keys import RoleKeys
 from tallystick.cli.bank.settings import to_login
 from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
 from tallystick.cli.bootstrap.network_init import OPERATOR, PROMETHEUS, TOKEN_DAYS
-from tallystick.cli.bootstrap.tokens import issue_token, issuer_url, load_issuer
+from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME
 from tallystick.cli.onboarding.token_issuers import ISSUERS_FILE
 from tallystick.cli.operator_support.settings_edits import read_text_and_values
@@ -58,7 +58,7 @@ def plan_tokens(context: SetupContext, roles: Collection[str]) -> list[Change]:
     grants = {name: Grant(name, scopes) for name, scopes in _SERVICE_SCOPES.items()}
     grants |= {role: Grant(role, _SIGNER_SCOPES) for role in DELEGATED_ROLES if role in roles}
     key = load_issuer(context.folder.path / "tokens")
-    issuer, now_ms = issuer_url(str(key.kid)), context.wallet.now_ms()
+    issuer, now_ms = key.url, context.wallet.now_ms()
     for login, grant in people.items():  # recover the ids if the state file was lost
         claims = _read_claims(context, login)
         if claims.get("iss") == issuer and "jti" in claims:

@@ -8,16 +8,36 @@ import json
 import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
+from typing import Any, Final
 
 from joserfc import jwt
 from joserfc.jwk import ECKey
+from joserfc.jws import JWSRegistry
 
+from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.server import bounds
+from tallystick.server.auth.key_rotation import ROTATIONS_HEADER, ROTATIONS_MAX, sign_rotation
 from tallystick.server.auth.tokens import Scope, parse_readable_accounts
 
 SUPERVISOR_ISSUERS = "supervisors.toml"
+_HISTORY_MARK: Final = b"Rotations: "
+"""In the file of a rotated key, this follows the PEM. The issuer's URL and statements follow it."""
+
+
+class IssuerSigningKey(ECKey):
+    """An issuer's current private key, and the statements that lead to it from earlier keys."""
+
+    url = ""
+    """The `iss` claim, which stays that of the issuer's first key."""
+    rotations: list[str]
+
+    def sign_claims(self, claims: dict[str, Any]) -> str:
+        header: dict[str, Any] = {"alg": "ES256", "kid": str(self.kid)}
+        if self.rotations:
+            header[ROTATIONS_HEADER] = self.rotations
+        return jwt.encode(header, claims, self, registry=JWSRegistry(strict_check_header=False))
 
 
 def create_issuer(folder: Path) -> ECKey:
@@ -31,11 +51,12 @@ def create_issuer(folder: Path) -> ECKey:
     return key
 
 
-def load_issuer(folder: Path) -> ECKey:
+def load_issuer(folder: Path) -> IssuerSigningKey:
     """Load the issuer key. Raise `OperationalError` if the file is missing or invalid."""
     path = folder / "issuer.key"
     try:
-        key = ECKey.import_key(path.read_bytes())
+        pem, _, history = path.read_bytes().partition(_HISTORY_MARK)
+        key = IssuerSigningKey.import_key(pem)
     except FileNotFoundError:
         raise OperationalError(
             f"{path}: no such file. Was this directory created by `tallystick network init` or "
@@ -46,7 +67,17 @@ def load_issuer(folder: Path) -> ECKey:
     except ValueError as error:
         raise OperationalError(f"{path} is not a PEM-encoded EC key: {error}") from None
     key.ensure_kid()
+    key.url, *key.rotations = history.decode().split() or [issuer_url(str(key.kid))]
     return key
+
+
+def rotate_issuer_key(folder: Path, old: IssuerSigningKey, valid_until_s: int) -> IssuerSigningKey:
+    """Replace the issuer key, and return the new one. The old key's tokens end at that time."""
+    new = ECKey.generate_key("P-256")
+    rotations = [*old.rotations, sign_rotation(old.url, old, new, valid_until_s)][-ROTATIONS_MAX:]
+    history = _HISTORY_MARK + "\n".join((old.url, *rotations, "")).encode()
+    write_output(folder / "issuer.key", new.as_pem(private=True) + history, private=True)
+    return load_issuer(folder)
 
 
 def write_supervisor_issuers(folder: Path, key: ECKey) -> None:
@@ -123,6 +154,8 @@ def issue_token(
         claims["accounts"] = list(accounts)
     if token_id:
         claims["jti"] = token_id
+    if isinstance(key, IssuerSigningKey):
+        return key.sign_claims(claims | {"iss": key.url})
     return jwt.encode({"alg": "ES256", "kid": str(key.kid)}, claims, key)
 
 

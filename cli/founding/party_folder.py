@@ -109,6 +109,9 @@ class PartyFolder:
     def read_descriptor(self) -> PartyDescriptor:
         return read_descriptor(self.path / _DESCRIPTOR_FILE)
 
+    def save_settings(self, settings: PartySettings) -> None:
+        write_document(self.path / _SETTINGS_FILE, settings, private=True)
+
     def read_token(self, name: str) -> str:
         return read_secret(self.path / "tokens" / f"{name}.jwt")
 
@@ -222,7 +225,7 @@ def create_party(folder: PartyFolder, options: DescriptorOptions) -> PartyDescri
     )
     descriptor = replace(descriptor, signatures=signatures)
     write_document(folder.path / _DESCRIPTOR_FILE, descriptor)
-    write_document(folder.path / _SETTINGS_FILE, folder.settings, private=True)
+    folder.save_settings(folder.settings)
     return descriptor
 
 

@@ -18,7 +18,7 @@ from tallystick.network.wire.blocks import VERSION, Header, compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.keys import verify_vote
-from tallystick.network.wire.membership import members_digest
+from tallystick.network.wire.membership import MemberEntry, members_digest
 from tallystick.network.wire.reason_codes import RejectReason
 
 FILE_NAME: Final = "trust.json"
@@ -134,6 +134,28 @@ class Trust:
         while epoch <= self.epoch and height > self.get_step(epoch).header.height:
             step, epoch = self.get_step(epoch), epoch + 1
         return None if step is None else self.get_members(step)
+
+    def list_validators(self, epoch: int) -> tuple[MemberEntry, ...]:
+        """Return the validators of a known epoch, with their banks and TLS keys."""
+        return self.get_step(epoch).members.members if epoch else self.genesis.members
+
+    def trace_validator(self, tls_key_hash: bytes) -> tuple[bool, MemberEntry | None]:
+        """Return whether a TLS key was ever a validator's, and the validator now in its place.
+
+        That is the validator itself, or one of the same bank that joined when or after it left.
+        """
+        latest = self.list_validators(self.epoch)
+        for epoch in range(self.epoch, -1, -1):
+            validators = {entry.tls_key_hash: entry for entry in self.list_validators(epoch)}
+            if (former := validators.pop(tls_key_hash, None)) is not None:
+                candidates = [
+                    entry
+                    for entry in latest
+                    if entry.participant == former.participant
+                    and entry.tls_key_hash not in validators
+                ]
+                return True, next(iter(candidates), None)
+        return False, None
 
     def get_members(self, step: EpochStep | None) -> MemberSet:
         """Return the validator set that a step opens, or that of genesis for None."""

@@ -7,6 +7,7 @@ error. Key sets are loaded by `server.http.credential_store` and fetched by
 """
 
 import json
+import math
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -43,6 +44,8 @@ class IssuerKey:
 
     algorithms: tuple[str, ...]
     key: PublicKey
+    expires_s: float = math.inf
+    """The key's `exp`: the Unix time from which a replaced key verifies no tokens."""
 
 
 class _UnusableKey(Exception):
@@ -116,7 +119,9 @@ def _parse_issuer_key(entry: object, context: str) -> tuple[str, IssuerKey]:
             "kty": key_type,
             **{name: entry[name] for name in _PUBLIC_KEY_FIELDS[str(key_type)]},
         }
-        return kid, IssuerKey(algorithms, _import_public_key(public_jwk))
+        expires_s = entry.get("exp")
+        expires_s = expires_s if isinstance(expires_s, int) else math.inf
+        return kid, IssuerKey(algorithms, _import_public_key(public_jwk), expires_s)
     except (JoseError, ValueError, KeyError, TypeError) as error:
         raise ValueError(f"{context}: {error}") from None
 

@@ -23,6 +23,7 @@ from tallystick.network.openid_client import ProviderEndpoints
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.auth.identity_providers import IdentityProviderConfig
 from tallystick.server.auth.jwks import IssuerKey, parse_published_keys
+from tallystick.server.auth.key_rotation import apply_rotations
 from tallystick.server.auth.tokens import NOT_BEFORE_SKEW_S, ProviderPermissions
 
 KEY_REFRESH_S: Final = 300.0
@@ -68,8 +69,8 @@ class ProviderKeyCache:
         self._has_clock_skew = False
         self._last_refresh_s = float("-inf")
         self._refresh_task: asyncio.Task[None] | None = None
-        self._load_cached_keys()
         self._use_fixed_keys()
+        self._load_cached_keys()
 
     @property
     def name(self) -> str:
@@ -97,8 +98,10 @@ class ProviderKeyCache:
 
     def reconfigure(self, entry: IdentityProviderConfig) -> None:
         """Apply a new configuration for the same provider URL."""
+        has_same_keys = entry.keys == self.config.keys
         self.config, self.issuer, self._endpoints = entry, entry.create_client(), None
-        self._use_fixed_keys()
+        if not has_same_keys:  # otherwise this would undo their rotations
+            self._use_fixed_keys()
 
     def refresh_if_due(self) -> None:
         """Start a background key refresh if one is due."""
@@ -112,6 +115,17 @@ class ProviderKeyCache:
         """
         if self._clock_s() - self._last_refresh_s >= AGAIN_S:
             self._start_refresh()
+
+    def follow_rotations(self, rotations: object) -> bool:
+        """Apply the rotations of configured keys, and return whether the keys have changed."""
+        if not self.config.keys:
+            return False
+        document = apply_rotations(self._document.decode(), self.config.url, rotations).encode()
+        if document == self._document:
+            return False
+        self._apply_keys(document, parse_published_keys(document))
+        self._save_cached_keys()
+        return True
 
     async def refresh_and_wait(self) -> None:
         """Refresh the keys for an unknown key id and wait up to `REFRESH_WAIT_S` for the result.
@@ -201,16 +215,19 @@ class ProviderKeyCache:
 
     def _load_cached_keys(self) -> None:
         """Load the keys cached by an earlier process. Ignore a file that is missing, corrupt or
-        from another provider.
+        from another provider, and rotations of other keys than the configured ones.
         """
-        with suppress(OSError, ValueError, TypeError, AttributeError):
+        with suppress(OSError, ValueError, TypeError, AttributeError, KeyError):
             cached = json.loads(self._cache_file.read_bytes())
-            if cached["issuer"] == self.config.url:
+            source = cached["issuer"], cached.get("configured", "")
+            if source == (self.config.url, self.config.keys):
                 self._document = str(cached["keys"]).encode()
                 self.keys = parse_published_keys(self._document)
 
     def _save_cached_keys(self) -> None:
         cached = {"issuer": self.config.url, "keys": self._document.decode()}
+        if self.config.keys:
+            cached["configured"] = self.config.keys
         try:
             self._cache_file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             write_output(self._cache_file, json.dumps(cached, indent=1).encode(), private=True)

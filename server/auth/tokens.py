@@ -29,6 +29,7 @@ from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server import bounds
 from tallystick.server.auth.jwks import IssuerKey, parse_json_object
+from tallystick.server.auth.key_rotation import ROTATIONS_HEADER
 
 NOT_BEFORE_SKEW_S = 30
 """Maximum seconds by which an identity provider's clock may be ahead of ours."""
@@ -140,6 +141,10 @@ class KnownIssuer(Protocol):
     def scope_claims(self) -> tuple[str, ...]: ...
     def on_unknown_key(self) -> None:
         """Report that a token has an unknown key id."""
+
+    def follow_rotations(self, rotations: object) -> bool:
+        """Apply the key rotations in a token's header, and return whether the keys have changed."""
+        ...
 
 
 class UnknownKey(Refused):
@@ -261,7 +266,9 @@ class TokenVerifier:
         if issuer and (provider is None or provider.permissions.text != permissions):
             return False
         keys = self._keys if provider is None else provider.keys
-        return kid in keys or (not kid and len(keys) == 1)
+        if kid in keys:
+            return self._now_ms() / 1000 < keys[kid].expires_s
+        return not kid and len(keys) == 1
 
     def replace_keys(self, keys: dict[str, IssuerKey]) -> None:
         """Replace the keys from the JWKS file and clear the token cache."""
@@ -313,13 +320,22 @@ class TokenVerifier:
 
     def _verify_token(self, token: str, now_s: float) -> Principal:
         issuer_url, issuer = self._find_issuer(token)
+        keys = self._keys if issuer is None else issuer.keys
         try:
-            claims = verify_and_decode_claims(token, self._keys if issuer is None else issuer.keys)
+            claims = verify_and_decode_claims(token, keys)
         except UnknownKey as error:
             error.issuer = issuer_url
             if issuer is not None:
+                rotations = _read_header(token).get(ROTATIONS_HEADER)
+                if rotations and issuer.follow_rotations(rotations):
+                    return self._verify_token(token, now_s)
                 issuer.on_unknown_key()
             raise
+        key, _ = _select_key(_read_header(token), keys)
+        if now_s >= key.expires_s:
+            raise _unauthenticated_error(
+                "The token's issuer has replaced its key. Use a new token."
+            )
         expires_s = claims.get("exp")
         not_before_s = claims.get("nbf", 0)
         if not _is_numeric_date(expires_s):
@@ -343,7 +359,7 @@ class TokenVerifier:
         if issuer is not None and str(claims.get("jti")) in issuer.permissions.revoked:
             raise _unauthenticated_error("The token has been revoked.")
         scope_claims = SCOPE_CLAIMS if issuer is None else issuer.scope_claims
-        principal = _principal_from_claims(claims, expires_s, scope_claims)
+        principal = _principal_from_claims(claims, min(expires_s, key.expires_s), scope_claims)
         return principal if issuer is None else _restrict_to_provider(principal, issuer, issuer_url)
 
     def _find_issuer(self, token: str) -> tuple[str, KnownIssuer | None]:
@@ -511,6 +527,10 @@ def _is_canonical_base64url(part: str) -> bool:
 
 def _decode_base64url(part: str) -> bytes:
     return urlsafe_b64decode(part + "=" * (-len(part) % 4))
+
+
+def _read_header(token: str) -> dict[str, object]:
+    return _decode_json_segment(_decode_base64url(token.partition(".")[0]))
 
 
 def _decode_json_segment(data: bytes) -> dict[str, object]:

@@ -10,12 +10,14 @@ metric stays at 0 until the file is fixed. The files are parsed by `server.auth.
 import asyncio
 import ssl
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, TypeAlias
 
 import structlog
 from prometheus_client import CollectorRegistry, Gauge
 
+from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.auth.identity_providers import IdentityProviderConfig, load_issuers
 from tallystick.server.auth.jwks import IssuerKey, load_jwks
@@ -66,6 +68,7 @@ class CredentialStore:
         self._principals_file = principals
         self._issuers_file = issuers
         self._context: ssl.SSLContext | None = None
+        self._renew_certificate: Callable[[], None] = lambda: None
         paths = (jwks, principals, issuers)
         self._file_versions = {path: _read_file_version(path) for path in paths if path is not None}
         self._last_errors: dict[Path, str] = {}
@@ -115,13 +118,24 @@ class CredentialStore:
     def create_tls_context(
         self, certificate: Path, key: Path, password: bytes | None = None
     ) -> ssl.SSLContext:
-        """Return the API's TLS context. Client certificates that are listed later are added to
-        it.
+        """Return the API's TLS context. Client certificates that are listed later are added to it,
+        and it switches to a renewed certificate for the same key.
         """
-        self._context = create_server_context(
-            certificate, key, self._trusted_certificates, password
-        )
-        return self._context
+        context = create_server_context(certificate, key, self._trusted_certificates, password)
+        served_pem = certificate.read_bytes()
+
+        def renew_certificate() -> None:
+            nonlocal served_pem
+            with suppress(OSError, ValueError):  # a file may be half written
+                pem = certificate.read_bytes()
+                if pem != served_pem and spki_hash(pem) == spki_hash(served_pem):
+                    create_server_context(certificate, key, (), password)  # a failed load is fatal
+                    context.load_cert_chain(certificate, key, password)
+                    served_pem = pem
+                    log.warning("certificate renewed", file=str(certificate))
+
+        self._context, self._renew_certificate = context, renew_certificate
+        return context
 
     async def watch(self) -> None:
         """Reload changed files and refresh identity providers' keys until cancelled."""
@@ -132,6 +146,7 @@ class CredentialStore:
                 await asyncio.sleep(CHECK_INTERVAL_S)
                 try:
                     await self.reload_changed_files()
+                    self._renew_certificate()
                 except Exception:  # a bug must not stop future revocations
                     log.exception("credentials not looked after")
         finally:

@@ -21,6 +21,7 @@ from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.tls import Credentials
+from tallystick.wallet.verification.network_follower import NetworkFollower
 from tallystick.wallet.verification.payee_credentials import Badges
 from tallystick.wallet.verification.response_checks import Checker
 
@@ -72,10 +73,11 @@ class ValidatorAccess:
             token = read_token(token_path)
         self.endpoints.credentials = Credentials(token)
         entries = (*network.endpoints, *network.fallbacks)
-        if entries == tuple(validator.entry for validator in self.validators):
+        if entries == tuple(validator.listed for validator in self.validators):
             return
         old_endpoints = self.endpoints
         self.endpoints = self.endpoints.like(entries)
+        self.endpoints.on_unreachable = NetworkFollower(network)
         digester = Digester(Domain(chain_of(network_hash), network_hash))
         self._credential_checker = Badges(
             self.endpoints, Checker(self._genesis, self.endpoints), digester, unix_ms

@@ -66,6 +66,7 @@ class ShardedEndpoints(Endpoints):
 
     def __init__(self, instances: Sequence[EndpointEntry], nodes: Endpoints) -> None:
         super().__init__(instances, nodes.credentials, nodes.patience)
+        self.on_unreachable = nodes.on_unreachable
         self._selected = self.all
         self._has_read_token = False
         self._accepts_data: bool | None = None

@@ -180,6 +180,11 @@ class Endpoint:
     session: "aiohttp.ClientSession | None" = field(default=None, repr=False)
     keys: set[bytes] = field(default_factory=set, repr=False)
     """TLS key hashes of the nodes that have responded. A load balancer can have several."""
+    listed: EndpointEntry = field(init=False, repr=False)
+    """The entry that the endpoint was created with. `entry` follows the server's changes."""
+
+    def __post_init__(self) -> None:
+        self.listed = self.entry
 
     @property
     def name(self) -> str:
@@ -223,10 +228,15 @@ class Endpoints:
         self.closed = False
         self.watched = tuple(Endpoint(entry) for entry in watched)
         self._direct = tuple(Endpoint(entry) for entry in behind)
+        self.on_unreachable: Callable[[Endpoints, Endpoint, bool], None] | None = None
+        """Called when a connection fails. The last argument is whether the TLS key was wrong."""
+        self.background_task: asyncio.Task[None] | None = None
 
     def like(self, entries: Sequence[EndpointEntry]) -> "Endpoints":
         """Return a pool for other servers that uses the same credentials and timeouts."""
-        return Endpoints(entries, self.credentials, self.patience, self._clock_s)
+        pool = Endpoints(entries, self.credentials, self.patience, self._clock_s)
+        pool.on_unreachable = self.on_unreachable
+        return pool
 
     @property
     def all(self) -> tuple[Endpoint, ...]:
@@ -536,6 +546,8 @@ class Endpoints:
                     key,
                 )
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+            if self.on_unreachable is not None:
+                self.on_unreachable(self, endpoint, isinstance(error, aiohttp.ClientSSLError))
             raise Silent(endpoint.name, describe_connection_error(error), sent=False) from None
         except (aiohttp.ClientError, TimeoutError, ConnectionError, ValueError) as error:
             raise Silent(
@@ -545,6 +557,8 @@ class Endpoints:
     async def close(self) -> None:
         """Close all connections, and set `closed` so that calls in progress stop."""
         self.closed = True
+        if self.background_task is not None:
+            self.background_task.cancel()
         for endpoint in (*self._all, *self.watched, *self._direct):
             await _close_session(endpoint)
         await asyncio.sleep(0)  # Let the TLS connections finish closing.

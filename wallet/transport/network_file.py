@@ -141,6 +141,8 @@ class NetworkFile(Struct, frozen=True):
     """Whether the file declares that each bank may see only its own payments."""
     fallbacks: tuple[FallbackEntry, ...] = ()
     """Other operators' validators, which the wallet uses if no endpoint responds in time."""
+    path: Path | None = None
+    """The file that this was loaded from. Wallets read it again if a server is unreachable."""
 
     @property
     def books_instances(self) -> tuple[EndpointEntry, ...]:
@@ -194,6 +196,7 @@ class NetworkFile(Struct, frozen=True):
             book_shards=shards,
             confidential=document.confidential is True,
             fallbacks=document.fallbacks,
+            path=path.absolute(),
         )
 
 

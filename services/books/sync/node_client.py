@@ -38,6 +38,7 @@ from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent, T
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.tls import Credentials
 from tallystick.wallet.verification.epoch_download import download_epoch_steps
+from tallystick.wallet.verification.network_follower import NetworkFollower
 from tallystick.wallet.verification.response_checks import Checker
 
 RESPONSE_TIMEOUT_S: Final = 15.0
@@ -111,7 +112,7 @@ class NodeConnections:
         unreadable token.
         """
         self._token_path = config.token
-        self._genesis = network.genesis
+        self._genesis, self._follower = network.genesis, NetworkFollower(network)
         self._validators = network.endpoints
         sources = select_nodes(network, config.follow)
         self._entries: tuple[EndpointEntry, ...] = sources
@@ -137,6 +138,7 @@ class NodeConnections:
         endpoints = Endpoints(
             self._entries, Credentials(token=self._token), _TIMEOUTS, behind=self._validators
         )
+        endpoints.on_unreachable = self._follower
         self._reader = Reader(endpoints, Checker(self._genesis, endpoints), Terms.of(self._genesis))
         return endpoints
 

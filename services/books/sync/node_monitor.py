@@ -22,6 +22,7 @@ from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import Endpoints, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.tls import Credentials
+from tallystick.wallet.verification.network_follower import NetworkFollower
 from tallystick.wallet.verification.response_checks import Checker
 
 POLL_INTERVAL_S: Final = 5.0
@@ -48,6 +49,7 @@ class HttpStatusSource:
 
     def __init__(self, config: BooksConfig, network: NetworkFile) -> None:
         self._token_path, self._network = config.token, network
+        self._follower = NetworkFollower(network)
         self.node_ids = {entry.name: entry.node for entry in select_nodes(network, ())}
         self._token: str | AppToken = ""
         self._endpoints: Endpoints | None = None
@@ -61,6 +63,7 @@ class HttpStatusSource:
             await self.close()
             entries = select_nodes(self._network, ())
             self._endpoints = Endpoints(entries, Credentials(token=token), _TIMEOUTS)
+            self._endpoints.on_unreachable = self._follower
             self._token = token
         genesis = self._network.genesis
         reader = Reader(self._endpoints, Checker(genesis), Terms.of(genesis))

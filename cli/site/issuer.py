@@ -1,0 +1,130 @@
+"""The command `tallystick network rotate-issuer`."""
+
+import asyncio
+import json
+from base64 import urlsafe_b64decode
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import typer
+
+from tallystick.cli.bootstrap.network_init import OPERATOR, PROMETHEUS, TOKEN_DAYS
+from tallystick.cli.bootstrap.tokens import IssuerSigningKey, load_issuer, rotate_issuer_key
+from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME
+from tallystick.cli.founding.options import Folder, exit_on_error
+from tallystick.cli.founding.party_folder import PartyFolder
+from tallystick.cli.onboarding.node_setup import quote_toml
+from tallystick.cli.onboarding.token_issuers import ISSUERS_FILE
+from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.output import print_result
+from tallystick.cli.operator_support.settings_edits import read_text_and_values
+from tallystick.cli.site.files import list_servers
+from tallystick.common.atomic_files import write_output
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.errors import OperationalError
+from tallystick.server.auth.key_rotation import apply_rotations
+from tallystick.wallet.tabular.text_encoding import decode_secret
+from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.tls import Credentials
+
+_PROBE_TIMEOUT_S: Final = 10.0
+_LAUNCH_TOKENS: Final = (OPERATOR, PROMETHEUS, JOINT_GOVERNOR_NAME, "books")
+"""With the party's own, the tokens that no other command renews."""
+
+
+def rotate_issuer(
+    folder: Folder,
+    grace_hours: Annotated[
+        int,
+        typer.Option(
+            min=0, max=8_760, help="How long the old key's tokens stay valid. Use 0 after a theft."
+        ),
+    ] = 24,
+    force: Annotated[
+        bool, typer.Option("--force", help="Rotate although a node runs release 0.3.0 or earlier.")
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Replace your token issuer's key, and sign the tokens in your folder again.
+
+    Your servers and the validators that accept your tokens follow by themselves. Running services
+    load their new tokens. If the command is interrupted, run it again.
+    """
+    with exit_on_error():
+        party = PartyFolder.load(folder)
+        tokens_dir, now_s = party.path / "tokens", unix_ms() // 1_000
+        network = NetworkFile.load(party.path)
+        statuses = asyncio.run(_probe_nodes(network, party.read_token(party.name)))
+        if not force and (outdated := [name for name, code in statuses.items() if code == 404]):
+            raise OperationalError(
+                f"the node of {', '.join(outdated)} runs release 0.3.0 or earlier, and would "
+                "refuse your new tokens. Wait for its upgrade, or pass --force and ask its "
+                "operator to copy your tokens/jwks.json into `keys` in issuers.toml"
+            )
+        valid_until_s = now_s + grace_hours * 3_600 if grace_hours else 0  # clocks may differ
+        key = rotate_issuer_key(tokens_dir, load_issuer(tokens_dir), valid_until_s)
+        names = _sign_tokens_again(party, key, now_s)
+        _update_trusted_keys(party.path, key)
+        statuses = asyncio.run(_probe_nodes(network, party.read_token(party.name)))
+    pending = [name for name, code in statuses.items() if code not in (200, 403)]
+    lines = [
+        f"The issuer's key is now {key.kid}. Signed again in {tokens_dir}: {', '.join(names)}.",
+        f"Replace every copy of a token outside that folder within {grace_hours} hours.",
+    ]
+    for name in pending:
+        problem = "refuses the new tokens" if statuses[name] == 401 else "has not seen the new key"
+        lines.append(f"warning: {name} {problem}, and may still accept the old key's tokens")
+    print_result(as_json, {"kid": key.kid, "tokens": names, "pending": pending}, *lines)
+
+
+def _sign_tokens_again(party: PartyFolder, key: IssuerSigningKey, now_s: int) -> list[str]:
+    """Sign the issuer's tokens with the same claims, and so with the same scopes and ids."""
+    names = []
+    for path in sorted((party.path / "tokens").glob("*.jwt")):
+        try:
+            payload = decode_secret(path.read_bytes()).split(".")[1]
+            claims: dict[str, Any] = dict(json.loads(urlsafe_b64decode(payload + "==")))
+        except (IndexError, TypeError, ValueError):
+            continue
+        if claims.get("iss") == key.url:  # others come from the party's identity provider
+            if path.stem in (party.name, *_LAUNCH_TOKENS):
+                claims["exp"] = now_s + TOKEN_DAYS * 86_400
+            write_output(path, key.sign_claims(claims).encode())
+            names.append(path.stem)
+    return names
+
+
+def _update_trusted_keys(folder: Path, key: IssuerSigningKey) -> None:
+    """Record the rotation in the party's own files, for servers that see no new token soon."""
+    jwks = folder / "tokens" / "jwks.json"
+    write_output(
+        jwks, apply_rotations(jwks.read_text("utf-8-sig"), key.url, key.rotations).encode()
+    )
+    for path in folder.glob(f"*/{ISSUERS_FILE}"):
+        text, document = read_text_and_values(path)
+        for table in document.get("issuer", ()):
+            if table.get("url") == key.url and "keys" in table:
+                keys = apply_rotations(table["keys"], key.url, key.rotations)
+                write_output(
+                    path, text.replace(quote_toml(table["keys"]), quote_toml(keys)).encode()
+                )
+
+
+async def _probe_nodes(network: NetworkFile, token: str) -> dict[str, int]:
+    """Show a token to every node, and return each one's HTTP status, or 0 for no response."""
+    endpoints = Endpoints(list_servers(network), Credentials(token.strip()))
+
+    async def probe(node: Endpoint) -> tuple[str, int]:
+        try:
+            response = await endpoints.call(
+                node, "GET", "/v1/descriptors", timeout_s=_PROBE_TIMEOUT_S
+            )
+        except Silent:
+            return node.name, 0
+        return node.name, response.status
+
+    try:
+        return dict(await asyncio.gather(*map(probe, endpoints.all)))
+    finally:
+        await endpoints.close()

@@ -1,0 +1,157 @@
+"""The command `tallystick network move`."""
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from msgspec.structs import replace
+
+from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
+from tallystick.cli.founding.options import Folder, PasswordFile, exit_on_error
+from tallystick.cli.founding.party_config import NETWORK_FILE, OPERATORS_FILE
+from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
+from tallystick.cli.onboarding.add_peer import reload_node
+from tallystick.cli.onboarding.commands import UNREACHABLE_HOSTS
+from tallystick.cli.onboarding.node_descriptors import check_node_address
+from tallystick.cli.onboarding.node_setup import select_listen_address, select_local_host
+from tallystick.cli.operator_support.settings_edits import read_text_and_values
+from tallystick.cli.site.certificates import find_books_identity, reissue
+from tallystick.cli.site.files import (
+    NODE_SECTIONS,
+    edit_settings,
+    find_settings_file,
+    read_network_documents,
+    write_network_document,
+)
+from tallystick.common.address import HostPort
+from tallystick.common.atomic_files import write_output
+from tallystick.network.transport.tls import spki_hash
+from tallystick.network.wire.errors import OperationalError
+from tallystick.node.config import load_config
+from tallystick.node.storage.folder_lock import is_folder_locked
+
+_WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104  # only compared
+
+
+def move(
+    folder: Folder,
+    host: Annotated[str, typer.Option(help="The new address at which others reach you.")],
+    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
+    password_file: PasswordFile = None,
+) -> None:
+    """Move your node, books service and gateway to a new address.
+
+    Run this on the machine that has the new address, or behind it. Your validator announces the
+    address, and stays connected before the others approve it. If your gateway moves, the command
+    ends like `bank setup`, because your root keys sign its descriptor.
+    """
+    host = host.strip().strip("[]")
+    with exit_on_error():
+        check_node_address(host, 1, "--host")
+        if host in UNREACHABLE_HOSTS:
+            raise OperationalError(f"other parties cannot reach you at {host}")
+        party = PartyFolder.load(folder)
+        site = _Site(party, host)
+        node_file = find_settings_file(party.path, "node")
+        has_gateway = site.move_gateway()
+        can_sign = has_gateway and (not node_file or is_folder_locked(load_config(node_file).data))
+    exit_code = 0
+    if can_sign:  # first, while network.json still leads to the running node
+        from tallystick.cli.bank.setup_command import set_up_bank
+
+        try:
+            set_up_bank(party.path, yes=yes, password_file=password_file, timeout=0)
+        except typer.Exit as result:
+            exit_code = result.exit_code
+    with exit_on_error():
+        site.move_servers(node_file)
+    typer.echo(f"{party.name} is now at {host}.")
+    if site.restarts:
+        typer.echo(f"To listen there, restart what is running of: {', '.join(site.restarts)}.")
+    if has_gateway and (exit_code or not can_sign):
+        typer.echo(
+            "Once the node runs, finish publishing the gateway with `tallystick bank setup`."
+        )
+    typer.echo("The other parties approve the address with `tallystick network refresh`.")
+    raise typer.Exit(exit_code)
+
+
+class _Site:
+    """A party's files during a move. Every step can be repeated."""
+
+    def __init__(self, party: PartyFolder, host: str) -> None:
+        self._party, self._host = party, host
+        self._old_host = party.settings.host or LOOPBACK
+        self.restarts: list[str] = []
+        """The servers whose listening address has changed."""
+
+    def move_gateway(self) -> bool:
+        """Move the gateway if it was at the party's address. Return whether it is published."""
+        bank_file, config = (
+            self._party.path / SETTINGS_FILE,
+            BankFolder(self._party.path).gateway_config,
+        )
+        settings = read_text_and_values(bank_file)[1]
+        with suppress(KeyError, ValueError):
+            address = HostPort.parse(settings["gateway"])
+            if address.host in (self._old_host, self._host):
+                edit_settings(bank_file, {"gateway": str(HostPort(self._host, address.port))})
+                listen = str(HostPort(select_listen_address(self._host), address.port))
+                old_listen = read_text_and_values(config)[1]["listen"]
+                if old_listen != listen and not settings.get("gateway_listen"):
+                    edit_settings(config, {"listen": listen})
+                    self.restarts.append("gateway")
+                return True
+        return False
+
+    def move_servers(self, node_file: Path | None) -> None:
+        """Update the settings of the node and the books service, and the network files."""
+        if node_file is not None:
+            node = load_config(node_file)
+            if node.role == "member":
+                edit_settings(node_file, {"advertised_host": self._host})
+                self._move_listener(node_file, "peer_host")
+            listen = HostPort(self._move_listener(node_file, "api_host"), node.api_port)
+            self._move_entries(node.tls_certificate, listen, node.advertised_api_port)
+            reload_node(node)
+        books_file = find_settings_file(self._party.path, "books")
+        if books_file is not None and (books := find_books_identity(self._party.path)):
+            port = read_text_and_values(books_file)[1].get("api_port", 0)
+            listen = HostPort(self._move_listener(books_file, "api_host"), port)
+            self._move_entries(books.certificate, listen, 0)
+            try:
+                write_output(books.certificate, reissue(books, [self._host]))
+            except OperationalError as error:
+                typer.echo(f"warning: {error}", err=True)
+        self._party.save_settings(replace(self._party.settings, host=self._host))
+
+    def _move_listener(self, config: Path, setting: str) -> str:
+        """Return where a server listens. An address that the operator chose stays, if it exists."""
+        old: str = read_text_and_values(config)[1].get(setting, LOOPBACK)
+        new = select_listen_address(self._host)
+        is_usable = old == "localhost" or select_listen_address(old) == old
+        lacks_ipv6 = old == _WILDCARDS[0] and ":" in self._host
+        if old == new or (old != self._old_host and is_usable and not lacks_ipv6):
+            return old
+        edit_settings(config, {setting: new})
+        if config.stem not in self.restarts:
+            self.restarts.append(config.stem)
+        return new
+
+    def _move_entries(self, certificate: Path, listen: HostPort, public_port: int) -> None:
+        """Update the entries of the server that has this certificate, in every network file."""
+        key_hash = spki_hash(certificate.read_bytes()).hex()
+        local_host = select_local_host(self._host) if listen.host in _WILDCARDS else listen.host
+        public_url = f"https://{HostPort(self._host, public_port or listen.port)}"
+        for path, document in read_network_documents(self._party.path / NETWORK_FILE):
+            is_public = path.name == OPERATORS_FILE
+            url = public_url if is_public else f"https://{HostPort(local_host, listen.port)}"
+            for section in (*NODE_SECTIONS, "books", "book_shards"):
+                for entry in document.get(section, ()):
+                    if isinstance(entry, dict) and entry.get("tls_key_hash") == key_hash:
+                        entry.pop("public_url", None)
+                        entry |= {"url": url} | (
+                            {"public_url": public_url} if url != public_url else {}
+                        )
+            write_network_document(path, document)

@@ -1,0 +1,193 @@
+"""The command `tallystick network refresh`, which approves other validators' addresses."""
+
+import asyncio
+import copy
+import ssl
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+import typer
+
+from tallystick.cli.founding.options import exit_on_error
+from tallystick.cli.founding.party_config import NETWORK_FILE, OPERATORS_FILE
+from tallystick.cli.onboarding.add_peer import add_peer, reload_node
+from tallystick.cli.onboarding.node_descriptors import Card
+from tallystick.cli.site.files import (
+    find_settings_file,
+    list_servers,
+    read_network_documents,
+    write_network_document,
+)
+from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.output import escape_controls, show_json
+from tallystick.common.address import HostPort
+from tallystick.network.proofs.trust import Trust, get_shared_trust
+from tallystick.network.transport.address_descriptor import DESCRIPTORS, AddressDescriptor
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import genesis_hash
+from tallystick.network.wire.membership import MemberEntry
+from tallystick.node.config import NodeConfig, load_config
+from tallystick.node.peer_directory import read_learned_peers
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.transport.endpoints import Endpoints, Silent, Timeouts
+from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
+from tallystick.wallet.transport.responses import read_json
+from tallystick.wallet.transport.tls import Credentials
+from tallystick.wallet.transport.trust_file import save_trust
+from tallystick.wallet.verification.epoch_download import download_epoch_steps
+
+Descriptors = Mapping[int, AddressDescriptor]
+"""The newest descriptor of each current validator that has one, by id."""
+
+
+def refresh(
+    *,
+    reader: Reader,
+    config: Annotated[
+        Path | None, typer.Option(help="Your node.toml, unless it is in the network's folder.")
+    ] = None,
+    via: Annotated[
+        str, typer.Option(metavar="HOST:PORT", help="The new API address of your only endpoint.")
+    ] = "",
+    key_hash: Annotated[
+        str, typer.Option(help="With --via, that node's new TLS key hash, from its operator.")
+    ] = "",
+    yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
+    json: Json = False,
+) -> None:
+    """Approve the validators' new addresses, in network.json and in your node.toml.
+
+    It takes the validator set from the ledger, and each address from a descriptor that the
+    validator has signed. Running nodes and services apply the changes.
+    """
+    with exit_on_error():
+        path = reader.network / NETWORK_FILE if reader.network.is_dir() else reader.network
+        network = NetworkFile.load(path)
+        config = config or find_settings_file(reader.folder, "node")
+        node = None if config is None else load_config(config)
+        entries = [_build_via_entry(network, via, key_hash)] if via else list_servers(network)
+        endpoints = Endpoints(entries, Credentials(reader.token()), Timeouts(answer_s=10.0))
+        trust = get_shared_trust(network.genesis)
+        descriptors = asyncio.run(_fetch_descriptors(endpoints, trust, node))
+        cards = [] if node is None else list(_list_moved_peers(node, descriptors))
+        changes = [
+            f"node.toml: {card.name} is at {HostPort(card.host, card.port)}" for card in cards
+        ]
+        documents = dict(read_network_documents(path))
+        originals = copy.deepcopy(documents)
+        for file, document in documents.items():
+            lists_all = file.name == OPERATORS_FILE or (network.confidential and node is None)
+            updates = _update_document(document, trust, descriptors, node, lists_all)
+            changes += [f"{file}: {update}" for update in updates]
+        typer.echo("\n".join(map(escape_controls, changes)) or "Nothing has changed.", err=json)
+        if changes and not yes:
+            typer.confirm("Approve these changes?", abort=True, err=True)
+        save_trust(network.genesis)  # so that no node can later present an earlier validator set
+        for file, document in documents.items():
+            if document != originals[file]:
+                write_network_document(file, document)
+        if node is not None and cards:
+            for card in cards:
+                add_peer(node, card, replace=True)
+            reload_node(node)
+    if json:
+        show_json({"epoch": trust.epoch, "changes": changes})
+
+
+def _build_via_entry(network: NetworkFile, via: str, key_hash: str) -> EndpointEntry:
+    key_hash = key_hash or network.endpoints[0].tls_key_hash
+    try:
+        entry = {
+            "name": via[:64],
+            "url": f"https://{HostPort.parse(via)}",
+            "tls_key_hash": key_hash,
+        }
+        return msgspec.convert(entry, EndpointEntry)
+    except (ValueError, msgspec.ValidationError):
+        raise OperationalError("--via must be HOST:PORT, and --key-hash 64 hex digits") from None
+
+
+async def _fetch_descriptors(
+    endpoints: Endpoints, trust: Trust, node: NodeConfig | None
+) -> Descriptors:
+    """Bring `trust` up to date, and return the descriptors that its latest validators signed."""
+    received = [] if node is None else list(read_learned_peers(node.data).descriptors)
+    try:
+        await download_epoch_steps(endpoints, trust, None)
+        for endpoint in endpoints.all:
+            with suppress(Silent, WalletError, Refused, ValueError, KeyError):
+                response = await endpoints.call(endpoint, "GET", "/v1/descriptors")
+                encoded = read_json(response, dict[str, str])["descriptors"]
+                received += DESCRIPTORS.decode(bytes.fromhex(encoded))
+    finally:
+        await endpoints.close()
+    keys = {member.id: member.tls_key_hash for member in trust.list_validators(trust.epoch)}
+    network_hash = genesis_hash(trust.genesis)
+    return {
+        descriptor.node: descriptor
+        for descriptor in sorted(set(received), key=lambda descriptor: descriptor.made_ms)
+        if keys.get(descriptor.node) == descriptor.key_hash
+        and descriptor.is_signed_for(network_hash)
+    }
+
+
+def _list_moved_peers(node: NodeConfig, descriptors: Descriptors) -> Iterator[Card]:
+    listed = {(peer.id, peer.tls_key_hash.lower(), peer.host, peer.port) for peer in node.peers}
+    for peer_id, entry in descriptors.items():
+        address = entry.host, entry.peer_port
+        if peer_id != node.id and (peer_id, entry.key_hash.hex(), *address) not in listed:
+            pem = ssl.DER_cert_to_PEM_cert(entry.certificate)
+            yield Card(
+                id=peer_id, name=entry.name, certificate=pem, host=entry.host, port=entry.peer_port
+            )
+
+
+def _update_document(
+    document: dict[str, Any],
+    trust: Trust,
+    descriptors: Descriptors,
+    node: NodeConfig | None,
+    lists_all: bool,
+) -> Iterator[str]:
+    """Make a network file's entries follow their validators, and yield a line for each change.
+
+    With `lists_all`, add the validators that it lacks.
+    """
+    unlisted = {member.id: member for member in trust.list_validators(trust.epoch)}
+    endpoints = document["endpoints"]
+    for entries in (endpoints, document.get("fallbacks", [])):
+        for entry in list(entries):
+            pin = bytes.fromhex(entry["tls_key_hash"].removeprefix("0x"))
+            was_validator, member = trust.trace_validator(pin)
+            if member is not None:
+                unlisted.pop(member.id, None)
+                is_own = node is not None and (member.id, member.tls_key_hash) == (node.id, pin)
+                if not is_own and _update_entry(entry, member, descriptors.get(member.id)):
+                    yield f"{entry['name']} is validator {member.id} at {entry['url']}"
+            elif was_validator and endpoints != [entry]:  # a network file needs one
+                entries.remove(entry)
+                yield f"{entry['name']} has left the validator set"
+    for member in unlisted.values():
+        if lists_all and member.id in descriptors:
+            is_taken = any(entry["name"] == member.name for entry in endpoints)
+            entry = {"name": f"{member.name[:58]}-{member.id}" if is_taken else member.name}
+            _update_entry(entry, member, descriptors[member.id])
+            endpoints.append(entry)
+            yield f"{entry['name']} has joined at {entry['url']}"
+
+
+def _update_entry(
+    entry: dict[str, Any], member: MemberEntry, descriptor: AddressDescriptor | None
+) -> bool:
+    """Point an entry at a validator, and return whether its key or address has changed."""
+    before = entry.get("url"), entry.get("tls_key_hash")
+    if before[1] != member.tls_key_hash.hex():
+        entry.pop("advertised_ms", None)
+        entry |= {"node": member.id, "tls_key_hash": member.tls_key_hash.hex()}
+    if descriptor is not None and descriptor.made_ms > entry.get("advertised_ms", 0):
+        url = f"https://{HostPort(descriptor.host, descriptor.api_port)}"
+        entry |= {"url": url, "advertised_ms": descriptor.made_ms}
+    return before != (entry["url"], entry["tls_key_hash"])
