@@ -21,6 +21,8 @@ from tallystick.services.db.postgres_options import ConnectionOptions, parse_url
 
 PREFERRED_SERVER_WAIT_S: Final = 1.0
 """How long to wait for a preferred server after an acceptable one has responded."""
+HOST_RETRY_S: Final = 1.0
+"""While one host hangs, the others are tried again at this interval, as one may be promoted."""
 TARGET_SESSION_ATTRS: Final = "target_session_attrs"
 PREFER_STANDBY: Final = "prefer-standby"
 
@@ -86,19 +88,28 @@ async def connect(url: str, default_target: str, settings: dict[str, str]) -> An
         raise OperationalError(
             f"{TARGET_SESSION_ATTRS} is {configured_target}, not one of {', '.join(_ACCEPTABLE_ROLES)}"
         )
-    attempts = {
-        asyncio.create_task(_connect_to_host(host_url, roles, settings, options))
-        for host_url in urls
-    }
+    attempts: dict[asyncio.Task[tuple[int, Any]], str] = {}
+
+    def try_idle_hosts() -> None:
+        for host_url in set(urls) - set(attempts.values()):
+            attempt = asyncio.create_task(_connect_to_host(host_url, roles, settings, options))
+            attempts[attempt] = host_url
+
+    try_idle_hosts()
     candidates: list[tuple[int, Any]] = []
     errors: list[BaseException] = []
     best_connection = None
     deadline_s = time.monotonic() + options.connect_s
     try:
         while attempts and (remaining_s := deadline_s - time.monotonic()) > 0:
-            done, attempts = await asyncio.wait(
-                attempts, timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED
+            done, _ = await asyncio.wait(
+                attempts,
+                timeout=min(remaining_s, HOST_RETRY_S),
+                return_when=asyncio.FIRST_COMPLETED,
             )
+            if not done and not candidates:
+                try_idle_hosts()
+            attempts = {task: host for task, host in attempts.items() if task not in done}
             errors += [error for task in done if (error := task.exception())]
             candidates += [task.result() for task in done if not task.exception()]
             if any(rank == 0 for rank, _ in candidates):

@@ -8,6 +8,7 @@ import pytest
 from sqlalchemy import Connection, text
 
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db import postgres_hosts
 from tallystick.services.db.connections import open_database
 from tallystick.services.db.postgres_hosts import split_by_host
 from tests.books.postgres import Server
@@ -85,3 +86,20 @@ async def test_unknown_target_session_attrs_is_refused(server: Server) -> None:
     with pytest.raises(OperationalError, match="not one of any, read-write, primary"):
         await database.read(select_one)
     await database.close()
+
+
+async def test_promoted_standby_is_found_while_the_former_primary_hangs(monkeypatch) -> None:
+    roles, is_thawed = iter(("standby", "standby", "primary")), asyncio.Event()
+
+    async def connect_to_host(url, *_):
+        if "frozen" in url:
+            await is_thawed.wait()
+        elif next(roles) == "primary":
+            return 0, url
+        raise ConnectionError
+
+    monkeypatch.setattr(postgres_hosts, "_connect_to_host", connect_to_host)
+    monkeypatch.setattr(postgres_hosts, "HOST_RETRY_S", 0.01)
+    connection = await postgres_hosts.connect("postgresql://frozen,other/books", "read-write", {})
+    assert connection == "postgresql://other/books"
+    is_thawed.set()
