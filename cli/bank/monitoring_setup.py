@@ -21,6 +21,7 @@ from tallystick.services.fraud.model_approval import LOG_FILE, read_approval_sta
 from tallystick.services.fraud.monitoring.quantities import Asset
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.services.fraud.monitoring.starter_rules import render_starter_rules
+from tallystick.services.fraud.shared_files import synchronize_directories
 from tallystick.wallet.keys.signers import LocalSigner
 
 _AUTHOR: Final = "starter rules"
@@ -33,6 +34,15 @@ class MonitoringPlan(NamedTuple):
     generated: Values
     written: Values
     changes: list[Change]
+
+
+async def share_rules(context: SetupContext) -> None:
+    """Merge the directories of rules and models with the books database."""
+    if context.folder.fraud_config.exists():
+        for error in (
+            await synchronize_directories(load_config(context.folder.fraud_config))
+        ).values():
+            context.warn(f"The monitoring rules and models are not shared: {error}")
 
 
 def plan_monitoring(context: SetupContext, written: Values) -> MonitoringPlan:

@@ -19,6 +19,7 @@ from tallystick.cli.bank import access_setup, service_settings, store_setup
 from tallystick.cli.bank.counterparties import Counterparties, OwnFile
 from tallystick.cli.bank.layout import BankFolder
 from tallystick.cli.bank.ledger_plan import LedgerPlan, list_roles, plan_ledger
+from tallystick.cli.bank.monitoring_setup import share_rules
 from tallystick.cli.bank.role_keys import TEMPORARY, RoleKeys
 from tallystick.cli.bank.settings import SettingsFile
 from tallystick.cli.bank.setup_approval import SetupApproval, Step
@@ -190,6 +191,7 @@ class SetupRun:
         final_changes = await self._plan_final_changes(ledger, bank_file)
         self.context.file.raise_problems()
         await self._apply(final_changes)
+        await share_rules(self.context)
         self.context.folder.approval_file.unlink(missing_ok=True)
         await self._warn_of_root_funds()
         return True
@@ -220,6 +222,7 @@ class SetupRun:
         return ledger, self.own_file.build(ledger.accounts[SETTLEMENT_ACCOUNT], ledger.root)
 
     async def _plan_final_changes(self, ledger: LedgerPlan, bank_file: BankFile) -> list[Change]:
+        await share_rules(self.context)
         return [
             *service_settings.plan_service_settings(self.context, self._keys, ledger.accounts),
             *access_setup.plan_profiles(self.context, self._keys, ledger.accounts),

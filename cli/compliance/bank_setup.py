@@ -20,6 +20,7 @@ from tallystick.cli.compliance import setup_options
 from tallystick.cli.compliance.checks import count_unnamed_customers
 from tallystick.cli.compliance.ledger_setup import LedgerSetup
 from tallystick.cli.compliance.setup_options import KEYSTORE, PASSWORD_FILE, SetupOptions
+from tallystick.cli.fraud.support import share_directories
 from tallystick.cli.wallet_support.wallet_factory import read_secret
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
@@ -73,7 +74,7 @@ class BankSetup:
 
     def run(self) -> list[str]:
         """Make the missing changes, and return the commands that remain to be run."""
-        config = asyncio.run(self._set_up_screening())
+        config = share_directories(asyncio.run(self._set_up_screening()))
         option = setup_options.format_config_option(self._options.config)
         signing = f"--as OFFICER --keystore FILE{option}"
         commands = [f"tallystick fraud run{option}"]
@@ -81,6 +82,7 @@ class BankSetup:
             commands.append(f"tallystick fraud rules activate {version[:12]} {signing}")
         if model := self._train_model(config):
             commands.append(f"tallystick fraud approve {model[:12]} {signing}")
+        share_directories(config)
         return [*commands, f"tallystick compliance check{option}"]
 
     async def _set_up_screening(self) -> FraudConfig:

@@ -39,6 +39,7 @@ from tallystick.services.fraud.screening.administration import (
 from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
 from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.fraud.screening.coverage import read_coverage
+from tallystick.services.fraud.shared_files import synchronize_directories
 
 PAUSING_LEVEL: Final = 7
 """The first protocol level at which a hit pauses pending payments."""
@@ -60,6 +61,7 @@ class _Readiness(Struct):
 async def check_bank(path: Path, bank_text: str) -> list[Finding]:
     """Return the findings for the bank that `bank_text` names, or else for the attester's bank."""
     config = load_config(path)
+    await synchronize_directories(config)
     books = open_books_database(config)
     try:
         await books.database.read(require_migrated_tables)

@@ -20,6 +20,7 @@ from tallystick.cli.fraud.support import (
     load_settings,
     load_signer,
     query_books,
+    share_directories,
 )
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result, print_text
@@ -41,7 +42,7 @@ from tallystick.services.fraud.model_approval import (
     read_approval_state,
     record_decision,
 )
-from tallystick.services.fraud.settings_log import SettingsLog
+from tallystick.services.fraud.settings_log import load_settings_log
 from tallystick.services.fraud.training_examples import Example
 
 fraud_app = top_level_group("fraud")
@@ -144,7 +145,7 @@ def train(
     )
 
     files.require_history(history, before=before, no_synthetic=no_synthetic)
-    settings = load_settings(config)
+    settings = share_directories(load_settings(config))
     signer = load_signer(keystore, password_file)
     # Training is slow, so check first that its result can be signed and recorded.
     check_signer(settings.keys, name, signer)
@@ -161,6 +162,7 @@ def train(
     state = record_decision(
         settings.models, settings.keys, "made", model, name, signer, settings.trusted_until
     )
+    share_directories(settings, settings.models)
     print_result(
         as_json,
         _approval_state_to_json(state) | {"model": model, "features": version},
@@ -226,7 +228,7 @@ def evaluate(
     from tallystick.services.fraud.models.model_store import load_model
 
     files.require_history(history, since=since, alerts=alerts != 0.5)
-    settings = load_settings(config)
+    settings = share_directories(load_settings(config))
     loaded_model = load_model(settings.models, _resolve_model_name(settings, model))
     if history is not None:
         payments = read_history(history, options, load_feature_settings(settings))
@@ -270,7 +272,7 @@ def rollback(
 @fraud_app.command("models")
 def models(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Show the active model and any model that is awaiting approval."""
-    settings = load_settings(config)
+    settings = share_directories(load_settings(config))
     state = read_approval_state(settings.models, settings.keys, settings.trusted_until)
     last_decision = (
         f"last decision: {state.last}"
@@ -313,9 +315,11 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """
     from tallystick.services.fraud.replay import make_model_loader, replay_scores
 
-    settings = load_settings(config)
+    settings = share_directories(load_settings(config))
     model_loader = make_model_loader(settings.models)
-    log = SettingsLog(settings.settings_log)
+    log = query_books(
+        settings, lambda books: books.database.read(load_settings_log, settings.settings_log)
+    )
     result = query_books(settings, lambda books: replay_scores(books, model_loader, log))
     if not result.payments and not result.differ:
         fail("the service has not scored any payments yet, so there is nothing to compare")
@@ -373,7 +377,7 @@ def _record_decision(
     """Sign and record the approval or rollback of a model, and print the new state."""
     from tallystick.services.fraud.models.model_store import load_model
 
-    settings = load_settings(config)
+    settings = share_directories(load_settings(config))
     if kind == "approved":
         model = _resolve_model_name(settings, model)
         load_model(settings.models, model)  # never approve a model that cannot be loaded
@@ -381,6 +385,7 @@ def _record_decision(
     state = record_decision(
         settings.models, settings.keys, kind, model, name, signer, settings.trusted_until
     )
+    share_directories(settings, settings.models)
     if kind == "back" and state.active is not None:
         try:
             load_model(settings.models, state.active)

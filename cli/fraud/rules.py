@@ -16,6 +16,7 @@ from tallystick.cli.fraud.support import (
     Keystore,
     PasswordFile,
     load_signer,
+    share_directories,
 )
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
@@ -165,6 +166,7 @@ def propose(
         content, draft = workspace.read_draft(file)
         store = workspace.open_store(draft.bank)
         version = store.propose(content, str(file), name, load_signer(keystore, password_file))
+        share_directories(workspace.config, store.folder)
         _print_status(
             as_json,
             store,
@@ -186,8 +188,9 @@ def activate(
 ) -> None:
     """Activate rules that another officer proposed."""
     with _list_rule_errors():
-        store = _load_workspace(config).open_store(bank, name)
+        store = (workspace := _load_workspace(config)).open_store(bank, name)
         store.activate(store.resolve_version(version), name, load_signer(keystore, password_file))
+        share_directories(workspace.config, store.folder)
         _print_status(as_json, store)
 
 
@@ -202,8 +205,9 @@ def rollback(
 ) -> None:
     """Reactivate the previously active rules."""
     with _list_rule_errors():
-        store = _load_workspace(config).open_store(bank, name)
+        store = (workspace := _load_workspace(config)).open_store(bank, name)
         store.roll_back(name, load_signer(keystore, password_file))
+        share_directories(workspace.config, store.folder)
         _print_status(as_json, store)
 
 
@@ -236,7 +240,7 @@ def _print_status(as_json: bool, store: RuleStore, *advice: str) -> None:
 def _load_workspace(config: Path) -> Workspace:
     """Load fraud.toml. Without one, drafts can still be checked and tested on a history file."""
     is_absent = config == DEFAULT_CONFIG and not config.exists()
-    return Workspace(FraudConfig() if is_absent else load_config(config))
+    return Workspace(FraudConfig() if is_absent else share_directories(load_config(config)))
 
 
 @contextmanager

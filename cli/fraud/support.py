@@ -11,6 +11,7 @@ from tallystick.common.key_source import KeySource, parse_key_argument, parse_ke
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
+from tallystick.services.fraud.shared_files import LogConflict, synchronize_directories
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import ExternalSigner, open_signer
 from tallystick.wallet.keys.signers import LocalSigner
@@ -56,6 +57,27 @@ def query_books(settings: FraudConfig, query: Callable[[Books], Awaitable[T]]) -
 
 def load_settings(path: Path) -> FraudConfig:
     return load_config(path)
+
+
+def share_directories(settings: FraudConfig, changed: Path | None = None) -> FraudConfig:
+    """Merge the models and rules with those in the books database, and return `settings`.
+
+    `changed` is the directory in which the command has just recorded a decision.
+    """
+    for path, error in asyncio.run(synchronize_directories(settings)).items():
+        if path == changed and isinstance(error, LogConflict):
+            raise error
+        if path == settings.books:
+            consequence = (
+                "The decision takes effect only when a fraud service or a later command imports "
+                f"{changed}."
+                if changed
+                else "Only the local directories are read."
+            )
+            typer.echo(f"warning: {error}. {consequence}", err=True)
+        elif isinstance(error, LogConflict):
+            typer.echo(f"warning: {error}", err=True)
+    return settings
 
 
 def load_signer(

@@ -51,7 +51,7 @@ class FraudConfig:
     """The settings in `fraud.toml`."""
 
     models: Path = Path("models")
-    """Directory that holds the models and the decision log."""
+    """Directory for the working copy of the models and their decision log."""
     books: Path | None = None
     """Path to books.toml, which identifies the books database and its network."""
     account: str = ""
@@ -71,8 +71,8 @@ class FraudConfig:
     legitimate payments reaches 75.
     """
     state: Path = Path("state/fraud.state")
-    """File in which the service saves account history, so that it does not have to read the whole
-    ledger at every start.
+    """File in which the service saves account history at shutdown. It is read only if the database
+    has no snapshot.
     """
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Minimum level to log."""
@@ -85,7 +85,7 @@ class FraudConfig:
     `tallystick keys new`.
     """
     rules: Path = Path("rules")
-    """Directory that holds each bank's monitoring rules and their decision log."""
+    """Directory for the working copy of each bank's monitoring rules and their decision log."""
     monitoring: tuple[MonitoredBank, ...] = ()
     """The banks that have monitoring rules."""
     screening_threshold: int = 80
@@ -116,7 +116,7 @@ class FraudConfig:
 
     @property
     def settings_log(self) -> Path:
-        """The directory that records past thresholds and kinds of customer, for replays."""
+        """The directory in which earlier releases kept the settings log."""
         return self.state.with_name(f"{self.state.name}.settings")
 
     @property

@@ -39,6 +39,17 @@ class FraudServiceStatus(Collector):
     """Whether the service is going to connect to the validators, but has not begun."""
     validators: dict[str, bool | None] = field(default_factory=dict)
     """Whether each validator serves payments to this service. None during the first attempt."""
+    was_connected: bool = False
+    is_standby: bool = False
+    term: int = 0
+    """The database's time, in Unix ms, at which this instance last became the active one."""
+    lacks_lists: bool = False
+    """Whether the ledger wants the bank's payments screened, but the bank has no list."""
+
+    @property
+    def has_lost_validators(self) -> bool:
+        """Whether the service once reached a validator, and now reaches none."""
+        return self.was_connected and set(self.validators.values()) == {False}
 
     @property
     def connected_validator_count(self) -> int:
@@ -51,22 +62,29 @@ class FraudServiceStatus(Collector):
         return self.is_caught_up and not (self.is_connecting or None in self.validators.values())
 
     @property
+    def instance_causes(self) -> list[str]:
+        """The reasons why this instance is not ready, other than its connections."""
+        has_list_error = self.lacks_lists or "loading lists" in self.screening.errors
+        causes = (
+            "" if self.is_caught_up else "still catching up with the ledger",
+            self.blocked_reason,
+            self.key_problem,
+            "monitoring rules are missing or invalid" if self.rule_errors else "",
+            "a sanctions list is missing or cannot be loaded" if has_list_error else "",
+        )
+        return list(filter(None, causes))
+
+    @property
+    def connection_causes(self) -> list[str]:
+        """The reason why the service receives no payments, if any."""
+        if not self.has_started:
+            return ["connecting to the validators"] if self.is_caught_up else []
+        return ["no validator is connected"] if set(self.validators.values()) == {False} else []
+
+    @property
     def not_ready_reasons(self) -> list[str]:
         """The reasons why the service is not ready."""
-        is_cut_off = self.has_started and set(self.validators.values()) == {False}
-        return [
-            reason
-            for reason in (
-                "" if self.is_caught_up else "still catching up with the ledger",
-                "connecting to the validators"
-                if self.is_caught_up and not self.has_started
-                else "",
-                "no validator is connected" if is_cut_off else "",
-                self.blocked_reason,
-                self.key_problem,
-            )
-            if reason
-        ]
+        return self.instance_causes + self.connection_causes
 
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics for a Prometheus scrape."""
@@ -79,6 +97,7 @@ class FraudServiceStatus(Collector):
                 not self.not_ready_reasons,
                 "1 while the service is following the books database and scoring payments.",
             ),
+            ("active", not self.is_standby, "1 while this instance is not a standby."),
             ("height", self.height, "Height up to which all payments have been processed."),
             (
                 "lag_seconds",

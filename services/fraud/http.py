@@ -40,7 +40,12 @@ class FraudHttpServer(HealthServer):
             "connected": status.connected_validator_count,
             "total": len(status.validators),
         }
-        return status.not_ready_reasons, {"height": status.height, "validators": validators}
+        fields = {"height": status.height, "validators": validators, "standby": status.is_standby}
+        return status.instance_causes, fields
+
+    def list_ledger_causes(self) -> list[str]:
+        """Return why no validator is connected, if none is."""
+        return self.status.connection_causes
 
 
 @ROUTES.add("scores", f"POST {PATH}", None)
@@ -49,9 +54,9 @@ async def score_payments(request: web.Request) -> web.Response:
     scores. Some payments may be left unscored.
     """
     server = cast("FraudHttpServer", request.app[SERVER])
-    if server.score_handler is None or not server.status.is_caught_up:
+    if server.score_handler is None or server.status.is_standby:
         reason = (
-            "still catching up with the ledger"
+            "this instance is a standby, or is still catching up with the ledger"
             if server.score_handler
             else "no signing account and key are configured in fraud.toml"
         )
@@ -65,6 +70,7 @@ async def score_payments(request: web.Request) -> web.Response:
             score_request.required,
             WAIT_SHARE * score_request.wait_ms / 1_000,
             score_request.payee_credentials,
+            failed=set(),
         )
     except (msgspec.DecodeError, Refused) as error:
         return web.json_response({"error": str(error)}, status=400)

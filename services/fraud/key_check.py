@@ -1,4 +1,6 @@
-"""Checks that the fraud service can sign: its signer responds, and its key can sign alone."""
+"""Checks that the fraud service can attest: its signer responds, its key can sign alone, and its
+bank has a sanctions list if the ledger requires screening.
+"""
 
 import asyncio
 from dataclasses import dataclass
@@ -8,10 +10,11 @@ import structlog
 from sqlalchemy import select
 
 from tallystick.network.ethereum.addresses import derive_address
-from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.payment_source import fetch_payers
+from tallystick.services.fraud.screening.coverage import lacks_required_list
 from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.keys.external import find_signer_problem
 
@@ -40,15 +43,17 @@ class KeyCheck:
         """Check the signer and the account once. A service without a key has nothing to check."""
         if self.signer is None:
             return
-        problem = await find_signer_problem(self.signer)
+        signer_error = await find_signer_problem(self.signer)
+        problem = "the signer is unavailable" if signer_error else ""
         try:
             problem = problem or await self.books.run_query(
                 self._find_account_problem, self.signer.key
             )
-        except OperationalError:  # the scoring stream reports an unavailable database
+            self.status.lacks_lists = await self.books.run_query(lacks_required_list, self.account)
+        except (OperationalError, Refused):  # the scoring stream reports an unavailable database
             return
         if problem and problem != self.status.key_problem:
-            log.error("cannot sign assessments", why=problem)
+            log.error("cannot sign assessments", why=signer_error or problem)
         self.status.key_problem = problem
 
     def _find_account_problem(self, snapshot: ReadSnapshot, key: bytes) -> str:

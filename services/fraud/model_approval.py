@@ -11,11 +11,11 @@ the place of a model (`monitoring.rule_store`). A `LogPolicy` holds the differen
 """
 
 import fcntl
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from hashlib import sha256
 from pathlib import Path
-from typing import Final, Literal, Protocol
+from typing import BinaryIO, Final, Literal, Protocol
 
 import msgspec
 from msgspec import Struct
@@ -32,6 +32,13 @@ BYTES_MAX: Final = 4 * 2**20
 _TAG: Final = Tag(b"tallystick/fraud-model-decision")
 
 DecisionKind = Literal["made", "approved", "back"]
+FileOpener = Callable[[Path], BinaryIO]
+"""Opens a file for reading, on the disk or in the database (`shared_files`)."""
+
+
+def open_local_file(path: Path) -> BinaryIO:
+    """Implement `FileOpener` for the disk."""
+    return path.open("rb")
 
 
 class LogPolicy(Struct, frozen=True):
@@ -127,9 +134,10 @@ class DecisionLogReader:
         signer_keys: Mapping[str, bytes],
         trusted_until: str = "",
         policy: LogPolicy = MODEL_LOG,
+        open_file: FileOpener = open_local_file,
     ) -> None:
         self._log_dir, self._signer_keys, self._trusted_until = log_dir, signer_keys, trusted_until
-        self._policy = policy
+        self._policy, self._open_file = policy, open_file
         self._verified_lines: Sequence[bytes] = ()
         self._state = ApprovalState()
 
@@ -142,7 +150,7 @@ class DecisionLogReader:
                 decision has changed or disappeared.
         """
         log_path = self._log_dir / LOG_FILE
-        lines = _read_log_lines(log_path)
+        lines = _read_log_lines(log_path, self._open_file)
         verified_count = len(self._verified_lines)
         if list(lines[:verified_count]) != list(self._verified_lines):
             raise OperationalError(
@@ -279,9 +287,9 @@ def _apply_decision(
     return ApprovalState(authors, approved_models, shadow_model, line_hash)
 
 
-def _read_log_lines(path: Path) -> Sequence[bytes]:
+def _read_log_lines(path: Path, open_file: FileOpener = open_local_file) -> Sequence[bytes]:
     try:
-        with path.open("rb") as file:
+        with open_file(path) as file:
             content = file.read(BYTES_MAX + 1)
     except FileNotFoundError:
         return ()

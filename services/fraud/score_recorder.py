@@ -24,6 +24,7 @@ from tallystick.services.books.database.store.fraud_tables import (
     Health,
 )
 from tallystick.services.fraud.features import feature_values
+from tallystick.services.fraud.in_flight_store import delete_in_flight
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL
 from tallystick.services.fraud.scorer import ScoredPayment
@@ -38,6 +39,8 @@ HOURLY_MAX: Final = 20
 officer no new information.
 """
 _BATCH_SIZE: Final = 500
+_WRITE_LOCK: Final = int.from_bytes(b"fraud")
+"""Serializes the writes of services that have different accounts, and so different leases."""
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
@@ -103,6 +106,8 @@ class ResultBuffer:
         self.fraud_alerts: list[dict[str, Any]] = []
         self.rule_alerts: list[NewAlert] = []
         self.scored_ranges: dict[int, ScoredRange] = {}
+        self.ordered: list[int] = []
+        """The digest suffixes of the payments that are no longer in flight."""
         self._unexplained: list[tuple[ObservedPayment, ScoredPayment]] = []
         self._high_threshold = high_threshold
         self._score_digest: ScoreDigest | None = None
@@ -156,7 +161,19 @@ class ResultBuffer:
     def mark_written(self) -> None:
         """Clear the buffer after a successful `write`."""
         self.fraud_alerts, self.scored_ranges, self.written_until = [], {}, self.until
-        self.rule_alerts = []
+        self.rule_alerts, self.ordered = [], []
+
+    def follow(self, recorded_until: int) -> None:
+        """Discard the buffer if another instance has recorded all of it.
+
+        Raises:
+            RecordedScoresLost: As in `write_results`.
+        """
+        if recorded_until < self.written_until:
+            raise RecordedScoresLost
+        if recorded_until >= self.until and recorded_until > self.written_until:
+            self.until, self._score_digest, self._unexplained = recorded_until, None, []
+            self.mark_written()
 
     def _consume_hourly_quota(self, payment: ObservedPayment) -> bool:
         if payment.time_ms // HOUR_MS != self._hour:
@@ -175,6 +192,9 @@ def write_results(
         RecordedScoresLost: Earlier results are missing from the database. Continuing would leave
             those payments permanently without alerts.
     """
+    if connection.dialect.name == "postgresql":
+        connection.execute(select(func.pg_advisory_xact_lock(_WRITE_LOCK)))
+        delete_in_flight(connection, buffer.ordered, now_ms)
     if read_recorded_position(connection) < buffer.written_until:
         raise RecordedScoresLost
     for start in range(0, len(buffer.fraud_alerts), _BATCH_SIZE):

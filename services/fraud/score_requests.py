@@ -6,24 +6,30 @@ clock is never read. Requests come from `validator_polling` and from `http`.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Collection, Container, Mapping, Sequence
-from typing import Final, TypeAlias
+from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
+from typing import Final, TypeAlias, cast
 
 import structlog
+from msgspec.structs import replace
+from sqlalchemy import Connection
 
 from tallystick.common.bounded_cache import BoundedCache
-from tallystick.network.proofs.payment_events import own_legs, signed_legs
+from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import TxDigest
-from tallystick.network.wire.transactions import Instruction, Payment, Transfer
+from tallystick.network.wire.transactions import Attest, Transfer
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
 from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
+from tallystick.services.books.compliance.cases.pending_payments import BankPayment
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.fraud.attestations import PaymentResults, ScoreAttester
 from tallystick.services.fraud.features import Features
+from tallystick.services.fraud.in_flight_store import InFlightStore
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor, group_by_customer
 from tallystick.services.fraud.payment_customers import LATEST, CustomerLookup
 from tallystick.services.fraud.payment_record import (
@@ -34,8 +40,16 @@ from tallystick.services.fraud.payment_record import (
 )
 from tallystick.services.fraud.payment_source import Payer, PaymentBatch, fetch_payers
 from tallystick.services.fraud.prescored_payments import InFlightPayments
+from tallystick.services.fraud.requested_payments import (
+    Outgoing,
+    choose_slice_size,
+    collect_accounts,
+    decode_payments,
+    describe_payment,
+    rebuild_payment,
+    select_limit_holds,
+)
 from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
-from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.party_names import CertifiedName
 from tallystick.services.fraud.screening.screener import Screener, ScreeningResult
 from tallystick.wallet.core.payee_credential import PayeeCredential
@@ -44,9 +58,6 @@ TIME_BUDGET_S: Final = 0.035
 """Time budget for a request that does not state its wait. Earlier releases wait at least 50 ms."""
 WAIT_SHARE: Final = 0.8
 """The part of a node's wait that is spent on its request. The response needs the rest."""
-SLICE_SIZE_MIN: Final = 20
-SLICE_SIZE_MAX: Final = 100
-"""Bounds on the number of payments between two deadline checks. They share their database reads."""
 BOOKS_LAG_MS_MAX: Final = 30_000
 """Books that are further behind count as down, and no payment is deferred for them."""
 NEW_PAYERS_MAX: Final = 20_000
@@ -54,8 +65,7 @@ NEW_PAYERS_MAX: Final = 20_000
 PAYERS_MAX: Final = 500_000
 """Maximum number of payers whose bank and tier are cached."""
 
-_Outgoing: TypeAlias = Transfer | Payment | Instruction
-_Verified: TypeAlias = tuple[CheckedBody, _Outgoing]
+_Verified: TypeAlias = tuple[CheckedBody, Outgoing]
 CredentialVerifier: TypeAlias = Callable[[str, int], Awaitable[PayeeCredential | None]]
 """Returns the payee credential with this text if it is valid at this time in ms, or else None."""
 
@@ -78,6 +88,9 @@ class ScoreRequestHandler:
         self._monitor = monitor or RuleMonitor()
         self._screener = screener
         self._books = books
+        self._primary = books if screener is None else screener.books
+        """Unlike a replica, it has what the gateway has just recorded."""
+        self._store = InFlightStore(self._primary.database)
         self._scorer = scorer
         self._attester = attester
         self._checker = BodyChecker(books.genesis)
@@ -88,7 +101,7 @@ class ScoreRequestHandler:
         """The node's time at which a payer that the books lack was first seen."""
         self._caps: Mapping[tuple[str, int], int] = {}
         self._accounts_changed = 0
-        self._time_ms = 0
+        self._time_ms = self._indexed_ms = 0
 
     def update_from_block(self, batch: PaymentBatch) -> None:
         """Update the ledger time and limits from the latest block, and clear the payer cache if
@@ -110,6 +123,38 @@ class ScoreRequestHandler:
         self._in_flight_by_party.mark_ordered(group_by_customer(payment).between_parties())
         return self._attester.get_signed_score(payment) if payment.went.is_new else None
 
+    async def take_over(self, fence: Callable[[Connection], None]) -> None:
+        """Count the payments that the previous instance assessed, and fence later assessments."""
+        self._scorer.settings.advance(self._scorer.history.position)
+        for batch in await self._store.take_over(fence):
+            payments = [payment for _, payment, _ in batch]
+            accounts = await self._load_accounts(payments, True)
+            customers = await self._read_customers(payments)
+            for digest, payment, time_ms in batch:
+                for leg in own_legs(payment) if payment.account in accounts else ():
+                    observed = self._build_observed_payment(0, digest, leg, accounts, time_ms)
+                    self._in_flight.compute_features(observed)
+                    self._should_hold(observed, payment.id, customers)
+
+    async def assess_held_payments(
+        self,
+        held: Sequence[BankPayment],
+        screening: Mapping[bytes, ScreeningResult],
+        recorded: Mapping[TxDigest, Assessment],
+        now_ms: int,
+    ) -> list[Attest]:
+        """Assess held payments as if they were sent now, but no milder than `recorded`."""
+        chain, until_ms = chain_of(genesis_hash(self._books.genesis)), self._ledger_time_ms(now_ms)
+        until_ms += self._attester.validity_ms
+        payments = {TxDigest(item.digest): rebuild_payment(item, chain, until_ms) for item in held}
+        accounts = await self._load_accounts(payments.values(), True)
+        customers = await self._read_customers(payments.values())
+        await self._store.add(payments, self._ledger_time_ms(now_ms))
+        drafts = self._attest_payments(
+            payments, accounts, now_ms, screening, (), customers, recorded
+        )
+        return [cast(Attest, TRANSACTION.decode(raw)) for raw in drafts]
+
     def was_screened_without_hit(self, payment: ObservedPayment) -> bool:
         """Return whether this service screened an ordered payment and found no hit."""
         return self._attester.was_screened_without_hit(payment)
@@ -123,6 +168,7 @@ class ScoreRequestHandler:
         budget_s: float = 0,
         payee_credentials: Mapping[int, str] | None = None,
         deferred: set[bytes] | None = None,
+        failed: set[bytes] | None = None,
     ) -> list[bytes]:
         """Return signed attestations for as many of these payments as the time budget allows.
 
@@ -132,15 +178,21 @@ class ScoreRequestHandler:
         `payee_credentials` are as in `Question`.
 
         A caller that can ask again passes `deferred`. It receives the payments that would lack a
-        result only because the books are behind or a new list is loading. They get no attestation.
+        result only because the books are behind or a new list is loading. `failed` receives those
+        that need a result which an outage prevents. Neither gets an attestation.
         """
         budget_s = budget_s or TIME_BUDGET_S
         deadline_s = time.monotonic() + budget_s
         if deferred is not None and assess and self._screener and self._screener.is_catching_up:
             deferred.update(raw_transactions)
             return []
-        payments = _decode_payments(raw_transactions, assess)
-        account_info = await self._load_accounts(payments, assess, now_ms, deferred)
+        payments = decode_payments(raw_transactions, assess)
+        account_info = await self._load_accounts([payment for _, payment in payments], assess)
+        for raw, payment in payments:
+            if payment.account not in account_info:
+                outcome = deferred if self._is_being_indexed(payment.account, now_ms) else failed
+                if outcome is not None:
+                    outcome.add(raw)
         local_payments = [
             raw
             for raw, payment in payments
@@ -157,20 +209,27 @@ class ScoreRequestHandler:
         attestations: list[bytes] = []
         slice_size = choose_slice_size(budget_s)
         for start in range(0, len(local_payments), slice_size):
-            verified_payments = self._verify_payments(local_payments[start : start + slice_size])
+            verified = self._verify_payments(local_payments[start : start + slice_size])
             screening_results: Mapping[bytes, ScreeningResult] | None = None
             customers: CustomerLookup | None = None
             if assess:
-                verified_payments, screening_results = await self._screen_or_defer(
-                    verified_payments, credential_by_raw, account_info, now_ms, deadline_s, deferred
+                outages: set[bytes] = set()
+                verified, screening_results = await self._screen_or_defer(
+                    verified, credential_by_raw, account_info, now_ms, deadline_s, deferred, outages
                 )
                 customers, screening_results = await self._load_customers(
-                    verified_payments, screening_results
+                    verified, screening_results, outages
                 )
-            payments_by_digest = {body.digest: payment for body, payment in verified_payments}
+                if failed is not None:
+                    outages -= screening_results.keys()
+                    raws = {body.raw for body, _ in verified if body.digest in outages}
+                    failed |= raws & required_payments
+                    verified = [(body, item) for body, item in verified if body.raw not in failed]
+            payments_by_digest = {body.digest: payment for body, payment in verified}
             required_digests = {
-                body.digest for body, _ in verified_payments if body.raw in required_payments
+                body.digest for body, _ in verified if body.raw in required_payments
             }
+            await self._store.add(payments_by_digest, self._ledger_time_ms(now_ms))
             drafts = self._attest_payments(
                 payments_by_digest,
                 account_info,
@@ -178,6 +237,7 @@ class ScoreRequestHandler:
                 screening_results,
                 required_digests,
                 customers,
+                {},
             )
             attestations += await self._attester.add_external_signatures(drafts)
             if time.monotonic() > deadline_s:
@@ -185,45 +245,29 @@ class ScoreRequestHandler:
         return attestations
 
     async def _load_accounts(
-        self,
-        payments: Sequence[tuple[bytes, _Outgoing]],
-        with_counterparties: bool,
-        now_ms: int,
-        deferred: set[bytes] | None,
+        self, payments: Iterable[Outgoing], with_counterparties: bool
     ) -> Mapping[bytes, Payer]:
-        """Return at least those accounts of these payments that the books have.
-
-        The node has checked that each payer exists. A payment whose payer is missing is therefore
-        deferred until the books have reached the time at which that payer was first seen.
-        """
+        """Return at least those accounts of these payments that the books have."""
         account_info = self._payers
-        missing_accounts = {
-            account
-            for _, payment in payments
-            for account in _collect_accounts(payment, with_counterparties)
-            if account not in account_info
-        }
-        if not missing_accounts:
-            return account_info
-        indexed_ms, indexed_accounts = await self._books.run_query(
-            lambda snapshot: (snapshot.as_of.time_ms, fetch_payers(snapshot, missing_accounts))
-        )
-        account_info |= indexed_accounts
-        if deferred is not None and now_ms - indexed_ms < BOOKS_LAG_MS_MAX:
-            deferred.update(
-                raw
-                for raw, payment in payments
-                if payment.account not in account_info
-                and indexed_ms < self._new_payers.get_or_put(payment.account, now_ms)
+        accounts = (collect_accounts(payment, with_counterparties) for payment in payments)
+        if missing := {item for group in accounts for item in group if item not in account_info}:
+            self._indexed_ms, indexed_accounts = await self._books.run_query(
+                lambda snapshot: (snapshot.as_of.time_ms, fetch_payers(snapshot, missing))
             )
+            account_info |= indexed_accounts
         return account_info
+
+    def _is_being_indexed(self, payer: bytes, now_ms: int) -> bool:
+        """Return whether the books will soon have a payer, which the node knows to exist."""
+        is_running = now_ms - self._indexed_ms < BOOKS_LAG_MS_MAX
+        return is_running and self._indexed_ms < self._new_payers.get_or_put(payer, now_ms)
 
     def _verify_payments(self, raws: list[bytes]) -> list[_Verified]:
         """Return those of these payments that are well formed and correctly signed."""
         return [
             (checked, checked.transaction)
             for checked in self._checker.check_all(raws, body_ids(raws))
-            if isinstance(checked, CheckedBody) and isinstance(checked.transaction, _Outgoing)
+            if isinstance(checked, CheckedBody) and isinstance(checked.transaction, Outgoing)
         ]
 
     async def _screen_or_defer(
@@ -234,6 +278,7 @@ class ScoreRequestHandler:
         now_ms: int,
         deadline_s: float,
         deferred: set[bytes] | None,
+        outages: set[bytes],
     ) -> tuple[list[_Verified], Mapping[bytes, ScreeningResult]]:
         """Screen the payments, including those with a cached attestation that may be outdated.
 
@@ -250,11 +295,11 @@ class ScoreRequestHandler:
         }
         names = await self._verify_payee_names(payments, credentials, now_ms)
         screening_requests = [
-            _describe_payment(digest, payment, account_info[payment.account].bank)
+            describe_payment(digest, payment, account_info[payment.account].bank)
             for digest, payment in payments.items()
         ]
         versions = screener.attempted_versions
-        results = await screener.screen(screening_requests, now_ms, deadline_s, names)
+        results = await screener.screen(screening_requests, now_ms, deadline_s, names, outages)
         is_incomplete = len(results) < len(payments)
         if deferred is not None and is_incomplete and await screener.catch_up(versions):
             deferred.update(body.raw for body, _ in verified_payments if body.digest not in results)
@@ -264,31 +309,37 @@ class ScoreRequestHandler:
         return verified_payments, results
 
     async def _load_customers(
-        self, verified_payments: list[_Verified], screening_results: Mapping[bytes, ScreeningResult]
+        self,
+        verified_payments: list[_Verified],
+        screening_results: Mapping[bytes, ScreeningResult],
+        outages: set[bytes],
     ) -> tuple[CustomerLookup | None, Mapping[bytes, ScreeningResult]]:
         """Return the payments' customers, and the screening results that may be attested.
 
         If the customers cannot be read, a limit's hold may be missed. No payment is then attested
         as clear, so that the ledger's rule for a missing result stops it.
         """
-        payments = [payment for _, payment in verified_payments]
-        ids = {payment.id for payment in payments}
-        accounts = {account for payment in payments for account in _collect_accounts(payment, True)}
-        # Unlike a replica, the screener's database has what the gateway has just recorded.
-        books = self._books if self._screener is None else self._screener.books
         try:
-            return await books.run_query(CustomerLookup, ids, accounts), screening_results
+            return await self._read_customers(
+                [item for _, item in verified_payments]
+            ), screening_results
         except (OperationalError, Refused):
+            outages.update(body.digest for body, _ in verified_payments)
             return None, {
                 digest: result for digest, result in screening_results.items() if result.is_hit
             }
+
+    async def _read_customers(self, payments: Collection[Outgoing]) -> CustomerLookup:
+        ids = {payment.id for payment in payments}
+        accounts = {account for payment in payments for account in collect_accounts(payment, True)}
+        return await self._primary.run_query(CustomerLookup, ids, accounts)
 
     def _ledger_time_ms(self, now_ms: int) -> int:
         return max(now_ms, self._time_ms, self._scorer.history.time_ms)
 
     async def _verify_payee_names(
         self,
-        payments: Mapping[TxDigest, _Outgoing],
+        payments: Mapping[TxDigest, Outgoing],
         credentials: Mapping[TxDigest, str],
         now_ms: int,
     ) -> dict[bytes, CertifiedName]:
@@ -310,12 +361,13 @@ class ScoreRequestHandler:
 
     def _attest_payments(
         self,
-        payments: Mapping[TxDigest, _Outgoing],
+        payments: Mapping[TxDigest, Outgoing],
         account_info: Mapping[bytes, Payer],
         now_ms: int,
         screening_results: Mapping[bytes, ScreeningResult] | None,
         required_digests: Container[TxDigest],
         customers: CustomerLookup | None,
+        recorded: Mapping[TxDigest, Assessment],
     ) -> list[bytes]:
         """Score the payments and sign their assessments, or only scores without screening results.
 
@@ -330,7 +382,8 @@ class ScoreRequestHandler:
         self._scorer.settings.advance(history.position)
         attestations: list[bytes] = []
         digests: list[TxDigest] = []
-        held_digests = _select_limit_holds(payments, customers)
+        held_digests = select_limit_holds(payments, customers)
+        held_digests.update(digest for digest in recorded if recorded[digest].monitoring_hold)
         legs_with_features: list[tuple[ObservedPayment, Features]] = []
         for digest, payment in payments.items():
             screening = None if screening_results is None else screening_results.get(digest)
@@ -361,6 +414,8 @@ class ScoreRequestHandler:
         for digest in digests:
             payer = payments[digest].account
             scored_payment = scores.get(digest)
+            if scored_payment and (floor := recorded.get(digest, NOT_ASSESSED).score):
+                scored_payment = replace(scored_payment, score=max(floor, scored_payment.score))
             if screening_results is not None:
                 bank = account_info[payer].bank
                 is_monitored = customers is not None and bank in self._monitor.active
@@ -421,45 +476,3 @@ class ScoreRequestHandler:
             payee_tier=payee.tier,
         )
         return self._scorer.settings.current.apply(payment)
-
-
-def choose_slice_size(budget_s: float) -> int:
-    """Return how many payments to handle between two deadline checks, at about 1 ms each."""
-    return int(max(SLICE_SIZE_MIN, min(SLICE_SIZE_MAX, budget_s * 500)))
-
-
-def _select_limit_holds(
-    payments: Mapping[TxDigest, _Outgoing], customers: CustomerLookup | None
-) -> set[TxDigest]:
-    """Return the payments that the gateway wants held because of a customer limit."""
-    return {
-        digest
-        for digest, payment in payments.items()
-        if customers is not None and customers.exceeds_limit(payment.id, payment.account)
-    }
-
-
-def _decode_payments(raws: Sequence[bytes], assess: bool) -> list[tuple[bytes, _Outgoing]]:
-    """Return the transactions that get an assessment, or without `assess` a score."""
-    return [
-        (raw, transaction)
-        for raw, transaction in zip(raws, map(TRANSACTION.decode, raws), strict=True)
-        if isinstance(transaction, _Outgoing) and (assess or isinstance(transaction, Payment))
-    ]
-
-
-def _describe_payment(digest: TxDigest, payment: _Outgoing, bank: int) -> PaymentToScreen:
-    legs = own_legs(payment)
-    asset = legs[0].asset
-    counterparties = tuple(_collect_accounts(payment, True) - {payment.account})
-    amount_minor = sum(leg.amount_minor for leg in legs if leg.asset == asset)
-    return PaymentToScreen(
-        digest, bank, payment.account, payment.id, counterparties, asset, amount_minor
-    )
-
-
-def _collect_accounts(payment: _Outgoing, with_counterparties: bool) -> set[bytes]:
-    """Return the payer's account, and optionally those of all other parties."""
-    legs = signed_legs(payment)
-    party_accounts = (account for leg in legs for account in (leg.debtor, leg.creditor))
-    return {payment.account, *party_accounts} if with_counterparties else {payment.account}

@@ -1,13 +1,12 @@
 """Implements `tallystick fraud run`: assembles the fraud service and keeps the approved model
 active.
 
-The ledger keeps working without this process. Its AML rule determines what happens to a payment
-that has no score.
+Several instances can share one PostgreSQL database (`active_instance`).
 """
 
 import asyncio
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -15,9 +14,11 @@ from typing import Final
 import structlog
 from sqlalchemy import Connection
 
+from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.network.wire.errors import OperationalError, require_present
 from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.process.sd_notify import notify_service_manager
 from tallystick.server.process.supervisor import (
     Component,
@@ -33,17 +34,19 @@ from tallystick.services.books.database.store.migration_runner import (
     migrate,
 )
 from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.db.connections import write_when_reachable
+from tallystick.services.db.connections import Database, Unreachable, write_when_reachable
+from tallystick.services.db.leases import Lease
+from tallystick.services.fraud.active_instance import Job, run_when_active
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.config import FraudConfig, open_books_database
 from tallystick.services.fraud.features import VERSION, HistoryOutdated
 from tallystick.services.fraud.http import FraudHttpServer
 from tallystick.services.fraud.key_check import KeyCheck
-from tallystick.services.fraud.model_approval import DecisionLogReader
+from tallystick.services.fraud.model_approval import DecisionLogReader, FileOpener, open_local_file
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.model_store import load_model
 from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, start_monitor
-from tallystick.services.fraud.profile_snapshot import load_state, save_state
+from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, load_state, save_state
 from tallystick.services.fraud.score_recorder import (
     RecordedScoresLost,
     ResultBuffer,
@@ -52,10 +55,13 @@ from tallystick.services.fraud.score_recorder import (
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.fraud.screening.control_sender import send_controls
-from tallystick.services.fraud.screening.enforcement import HitEnforcement
+from tallystick.services.fraud.screening.enforcement import Control, HitEnforcement
+from tallystick.services.fraud.screening.late_results import LateResults
 from tallystick.services.fraud.screening.rescreening import BackgroundScreening
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.fraud.settings_log import load_settings_log
 from tallystick.services.fraud.settings_source import SettingsSource
+from tallystick.services.fraud.shared_files import SharedFiles, read_file
 from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.services.fraud.validator_access import ValidatorAccess
 from tallystick.services.fraud.validator_polling import ValidatorPolling
@@ -70,7 +76,9 @@ GC_THRESHOLDS: Final = (700, 1, 5_000)
 thresholds, the service would pause for 40 to 130 ms every few seconds.
 """
 APPROVAL_POLL_S: Final = 1.0
-"""Polling interval for the model decision log."""
+"""Polling interval for the decision logs."""
+HANDOVER_TIMEOUT_S: Final = 5.0
+"""How long a shutdown waits for the last results to be written."""
 _ONLINE_MODEL_NAME: Final = "the online model"
 
 log = structlog.get_logger("fraud")
@@ -117,6 +125,8 @@ async def serve_fraud(
             version_min = VERSION
         except* RecordedScoresLost:
             log.warning("the books' database has lost scores: these payments are scored again")
+        except* Unreachable:
+            await asyncio.sleep(APPROVAL_POLL_S)
 
 
 async def _resume_service(
@@ -128,16 +138,20 @@ async def _resume_service(
     screener: Screener | None,
 ) -> None:
     """Run the service, resuming from the last position recorded in the database."""
+    database = (books if screener is None else screener.books).database  # never a replica
+    await write_when_reachable(books.database, _initialize_database, books.genesis)
+    snapshot = await database.read(read_file, SNAPSHOT_FILE)
+    recorded_position = await database.read(read_recorded_position)
     network_hash = genesis_hash(books.genesis)
-    recorded_position = await write_when_reachable(
-        books.database, _initialize_database, books.genesis
-    )
-    scorer = load_state(config.state, network_hash, recorded_position, version_min)
+    scorer = load_state(config.state, network_hash, recorded_position, version_min, snapshot)
+    del snapshot
     vault = None if screener is None else screener.vault
     results = ResultBuffer(recorded_position, config.notice_from * 100, vault)
-    settings = SettingsSource(config, books, results)
-    scorer.settings = settings.log
-    monitor = start_monitor(config, books.genesis, await books.load_banks())
+    scorer.settings = await database.read(load_settings_log, config.settings_log)
+    settings = SettingsSource(config, books, scorer.settings)
+    files = SharedFiles(config, database)
+    await files.refresh()
+    monitor = start_monitor(config, books.genesis, await books.load_banks(), files.open)
     handler = attester = None
     access = ValidatorAccess(config, books.genesis)
     if signer is not None:
@@ -145,49 +159,105 @@ async def _resume_service(
         handler = ScoreRequestHandler(
             books, scorer, attester, monitor, screener, access.verify_payee_credential
         )
-    stream = ScoringStream(books, scorer, results, handler, monitor=monitor, screener=screener)
-    approvals = DecisionLogReader(config.models, config.keys, config.trusted_until)
-    apply_approved_models(config, approvals, stream)
+    stream = ScoringStream(
+        books, scorer, results, handler, monitor=monitor, screener=screener, settings=settings
+    )
+    stream.is_recording, stream.progress.is_standby = False, True
+    approvals = DecisionLogReader(
+        config.models, config.keys, config.trusted_until, open_file=files.open
+    )
+    apply_approved_models(config, approvals, stream, files.open)
     _apply_active_rules(stream)
-    if screener is not None:
-        await screener.reload_lists()
-        stream.progress.screening = screener.status
-    polling = None
-    if config.connect and handler is not None and attester is not None:
-        polling = ValidatorPolling(access, handler, attester, stream.progress)
-    if config.network is not None or config.token is not None:
-        await access.reload()  # A mistake in these settings stops the service early.
     key_check = KeyCheck(books, bytes.fromhex(config.account), signer, stream.progress)
-    await key_check.check()
-    server = FraudHttpServer(stream.progress, handler, config.listen)
+    jobs: list[Job] = [stream.run, key_check.run, settings.watch_customers_file]
+    jobs.append(partial(_poll_approvals, config, approvals, stream, files))
+    jobs += await _plan_instance_jobs(config, database, stream, screener, signer, handler)
+    if config.connect and handler is not None and attester is not None:
+        jobs.append(ValidatorPolling(access, handler, attester, stream.progress).run)
     try:
-        await server.start()
-        tune_garbage_collector(GC_THRESHOLDS)
-        on_ready(server.address)
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(stream.run())
-            tasks.create_task(_notify_when_started(stream))
-            tasks.create_task(key_check.run())
-            tasks.create_task(settings.watch_customers_file())
-            tasks.create_task(_poll_approvals(config, approvals, stream))
-            if polling is not None:
-                tasks.create_task(polling.run())
-            if screener is not None:
-                tasks.create_task(_screen_in_background(screener, stream))
-            if screener is not None and signer is not None:
-                tasks.create_task(_enforce_hits(config, screener, signer))
+        if config.network is not None or config.token is not None:
+            await access.reload()  # A mistake in these settings stops the service early.
+        await key_check.check()
+        await _serve(
+            FraudHttpServer(stream.progress, handler, config.listen), stream, jobs, on_ready
+        )
     except asyncio.CancelledError:
-        await server.stop()
-        if screener is not None:
-            await screener.flush_findings_or_log()
-        # The next start will rescore these payments.
-        with suppress(OperationalError, RecordedScoresLost):
-            await stream.write_results()
-            save_state(config.state, network_hash, scorer)
+        await _save_state(config, network_hash, stream, screener)
         raise
     finally:
-        await server.stop()
         await access.close()
+
+
+async def _plan_instance_jobs(
+    config: FraudConfig,
+    database: Database,
+    stream: ScoringStream,
+    screener: Screener | None,
+    signer: Signer | None,
+    handler: ScoreRequestHandler | None,
+) -> list[Job]:
+    """Load the lists. Return the jobs that follow them, and that compete for the lease."""
+    lease, account = Lease(database, f"fraud {config.account}"), bytes.fromhex(config.account)
+    active_jobs: list[Job] = []
+    jobs: list[Job] = [partial(run_when_active, lease, database, stream, active_jobs)]
+    if screener is None:
+        return jobs
+    await screener.reload_lists()
+    stream.progress.screening = screener.status
+    background = BackgroundScreening(screener)
+    active_jobs.append(background.run)
+    if signer is not None and handler is not None:
+
+        async def submit(drafts: Sequence[Control]) -> list[RejectReason | None]:
+            # A draft's deadline then precedes those of any successor, so it cannot undo them.
+            await database.write(lease.check_held)
+            return await send_controls(config, signer, drafts)
+
+        # What these remember of the ledger is outdated after another instance's term.
+        active_jobs.append(lambda: HitEnforcement(screener, AccountId(account), submit).run())
+        active_jobs.append(
+            lambda: LateResults(screener, handler, stream.monitor, account, submit).run()
+        )
+    return [*jobs, background.follow_lists]
+
+
+async def _serve(
+    server: FraudHttpServer,
+    stream: ScoringStream,
+    jobs: Sequence[Job],
+    on_ready: Callable[[str], None],
+) -> None:
+    """Run the jobs until cancelled. They continue while the server drains."""
+
+    async def run_jobs() -> None:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(_notify_when_started(stream))
+            for job in jobs:
+                tasks.create_task(job())
+
+    await server.start()
+    task = asyncio.create_task(run_jobs())
+    try:
+        tune_garbage_collector(GC_THRESHOLDS)
+        on_ready(server.address)
+        await asyncio.shield(task)
+    finally:
+        await server.stop()
+        with suppress(OperationalError, RecordedScoresLost, TimeoutError):  # rescored later
+            async with asyncio.timeout(HANDOVER_TIMEOUT_S):
+                await stream.stop_recording()
+        await cancel_and_wait(task)
+
+
+async def _save_state(
+    config: FraudConfig, network_hash: bytes, stream: ScoringStream, screener: Screener | None
+) -> None:
+    if screener is not None:
+        await screener.flush_findings_or_log()
+    if stream.is_recorded:
+        save_state(config.state, network_hash, stream.scorer)
+        with suppress(OperationalError):
+            await stream.save_snapshot()
 
 
 async def _notify_when_started(stream: ScoringStream) -> None:
@@ -199,34 +269,23 @@ async def _notify_when_started(stream: ScoringStream) -> None:
     notify_service_manager("READY=1")
 
 
-async def _screen_in_background(screener: Screener, stream: ScoringStream) -> None:
-    await BackgroundScreening(screener, is_caught_up=lambda: stream.progress.is_caught_up).run()
-
-
-async def _enforce_hits(config: FraudConfig, screener: Screener, signer: Signer) -> None:
-    account = AccountId(bytes.fromhex(config.account))
-    submit = partial(send_controls, config, signer)
-    await HitEnforcement(screener, account, submit).run()
-
-
-def _initialize_database(connection: Connection, genesis: Genesis) -> int:
-    """Create any missing tables, so that the fraud service can start before the books service.
-    Return the position up to which payments have been scored.
-    """
+def _initialize_database(connection: Connection, genesis: Genesis) -> None:
+    """Create any missing tables, so that the fraud service can start before the books service."""
     initialize_books(connection, genesis)
     migrate(connection)
-    return read_recorded_position(connection)
 
 
 async def _poll_approvals(
-    config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream
+    config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream, files: SharedFiles
 ) -> None:
     """Poll the decision logs, and switch models or rules after an approval or a rollback."""
     while True:
         await asyncio.sleep(APPROVAL_POLL_S)
+        with suppress(OperationalError):  # the stream reports an unavailable database
+            await files.refresh()
         _apply_active_rules(stream)
         try:
-            apply_approved_models(config, approvals, stream)
+            apply_approved_models(config, approvals, stream, files.open)
         except OperationalError as error:
             _report_model_error(stream, str(error))
 
@@ -240,7 +299,10 @@ def _apply_active_rules(stream: ScoringStream) -> None:
 
 
 def apply_approved_models(
-    config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream
+    config: FraudConfig,
+    approvals: DecisionLogReader,
+    stream: ScoringStream,
+    open_file: FileOpener = open_local_file,
 ) -> None:
     """Switch the stream to the currently approved model and shadow model.
 
@@ -258,7 +320,7 @@ def apply_approved_models(
     def get_or_load_model(name: str | None) -> TrainedTrees | None:
         if name is None:
             return None
-        return loaded_models.get(name) or load_model(config.models, name)
+        return loaded_models.get(name) or load_model(config.models, name, open_file)
 
     try:
         active_model = get_or_load_model(state.active)

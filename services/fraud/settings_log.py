@@ -1,20 +1,25 @@
 """Records which feature settings applied to which payments, so that a replay gives the recorded
 scores after a threshold or a customer's kind has changed.
 
-The log is a directory with one file per change, written before the first payment that it affects
-is scored.
+The log has one line of JSON per change, which is stored before the first payment that it affects is
+scored.
 """
 
 from collections import deque
 from pathlib import Path
+from typing import Final
 
 import msgspec
 from msgspec import Struct
+from sqlalchemy import Connection, inspect
 
-from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.database.store.fraud_tables import FILES
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment
+from tallystick.services.fraud.shared_files import read_file
+
+SETTINGS_FILE: Final = "settings.jsonl"
 
 
 class _Change(Struct, frozen=True, forbid_unknown_fields=True):
@@ -29,22 +34,19 @@ class _Change(Struct, frozen=True, forbid_unknown_fields=True):
 class SettingsLog:
     """Applies to each payment, in ledger order, the settings that were in force at its position."""
 
-    def __init__(self, folder: Path | None = None) -> None:
-        """Load the log. Without a folder, it is kept only in memory.
-
-        Raises:
-            OperationalError: A file of the log is unreadable or missing.
-        """
-        self._folder = folder
-        self._count = 0
+    def __init__(self, content: bytes = b"") -> None:
+        self.content = b""
         self._pending: deque[_Change] = deque()
-        if folder is not None:
-            self._count = len(list(folder.glob("[0-9]*.json")))
-            for number in range(self._count):
-                self._pending.append(_read_change(_settings_change_path(folder, number)))
+        self.extend(content)
         self._kinds: dict[bytes, CustomerKind] = {}
         self.current = FeatureSettings({}, self._kinds)
         """The settings of the latest payment, which also apply to payments not yet ordered."""
+
+    def extend(self, content: bytes) -> None:
+        """Continue with a longer version of the log."""
+        lines = content[len(self.content) :].splitlines()
+        self._pending.extend(msgspec.json.decode(line, type=_Change) for line in lines)
+        self.content = content
 
     def apply(self, payment: ObservedPayment) -> ObservedPayment:
         """Return an ordered payment with the threshold and kinds that applied to it."""
@@ -61,10 +63,7 @@ class SettingsLog:
     def record(self, settings: FeatureSettings, scored_until: int) -> None:
         """Make `settings` apply to the payments that have not been scored yet.
 
-        If the database was restored and payments are scored again, they keep their settings.
-
-        Raises:
-            OperationalError: The change cannot be written. The earlier settings stay in force.
+        Payments that are scored again keep their settings.
         """
         kinds = dict(self._kinds)
         thresholds = self.current.thresholds
@@ -83,25 +82,21 @@ class SettingsLog:
         if not changed_kinds and thresholds == settings.thresholds:
             return
         change = _Change(effective_after, dict(settings.thresholds), changed_kinds)
-        if self._folder is not None:
-            try:
-                self._folder.mkdir(parents=True, exist_ok=True)
-                path = _settings_change_path(self._folder, self._count)
-                write_output(path, msgspec.json.encode(change), private=True)
-            except OSError as error:
-                raise OperationalError(f"{self._folder}: {error.strerror}") from None
-        self._count += 1
-        self._pending.append(change)
+        self.extend(self.content + msgspec.json.encode(change) + b"\n")
 
 
-def _settings_change_path(folder: Path, number: int) -> Path:
-    return folder / f"{number:08}.json"
+def load_settings_log(connection: Connection, folder: Path) -> SettingsLog:
+    """Load the log from the database, or else from the `folder` of an earlier release.
 
-
-def _read_change(path: Path) -> _Change:
+    Raises:
+        OperationalError: A file in the folder is unreadable or missing.
+    """
+    if inspect(connection).has_table(FILES.name) and (log := read_file(connection, SETTINGS_FILE)):
+        return SettingsLog(log)
+    paths = [folder / f"{number:08}.json" for number, _ in enumerate(folder.glob("[0-9]*.json"))]
     try:
-        return msgspec.json.decode(path.read_bytes(), type=_Change)
+        return SettingsLog(b"".join(path.read_bytes() + b"\n" for path in paths))
     except (OSError, msgspec.DecodeError) as error:
         raise OperationalError(
-            f"cannot read the settings log {path} ({error}); restore it from a backup"
+            f"cannot read the settings log {folder} ({error}); restore it from a backup"
         ) from None

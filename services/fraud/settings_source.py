@@ -8,9 +8,10 @@ import structlog
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.db.connections import Database
 from tallystick.services.fraud.config import FraudConfig, load_feature_settings
-from tallystick.services.fraud.score_recorder import ResultBuffer
-from tallystick.services.fraud.settings_log import SettingsLog
+from tallystick.services.fraud.settings_log import SETTINGS_FILE, SettingsLog
+from tallystick.services.fraud.shared_files import merge_log, read_file_sizes
 
 CUSTOMERS_POLL_S: Final = 10.0
 """Interval at which the customers file is checked for changes."""
@@ -19,14 +20,30 @@ log = structlog.get_logger("fraud")
 
 
 class SettingsSource:
-    """Records the configured settings in the log, at start and when the customers file changes."""
+    """Shares the settings log with the other instances. Only the active one adds to it."""
 
-    def __init__(self, config: FraudConfig, books: Books, results: ResultBuffer) -> None:
-        """Load and record the settings. Raise `OperationalError` if they are invalid."""
-        self._config, self._books, self._results = config, books, results
+    def __init__(self, config: FraudConfig, books: Books, settings_log: SettingsLog) -> None:
+        """Load the configured settings. Raise `OperationalError` if they are invalid."""
+        self._config, self._books, self.log = config, books, settings_log
         self._stamp = self._read_file_stamp()
-        self.log = SettingsLog(config.settings_log)
-        self.log.record(load_feature_settings(config, books), results.until)
+        self._configured = load_feature_settings(config, books)
+        self.is_recorded = False
+        """Whether the stored log is known to end with the configured settings."""
+
+    async def synchronize(self, database: Database) -> None:
+        """Merge the log with the database's. Raise `LogConflict` if they have diverged."""
+        if (await database.read(read_file_sizes)).get(SETTINGS_FILE, 0) != len(self.log.content):
+            self.log.extend(
+                await database.write_durably(merge_log, SETTINGS_FILE, self.log.content)
+            )
+
+    async def record(self, database: Database, scored_until: int) -> None:
+        """Make the configured settings apply after a position, unless they already do."""
+        if not self.is_recorded:
+            settings = self._configured
+            self.log.record(settings, scored_until)
+            await self.synchronize(database)
+            self.is_recorded = settings is self._configured
 
     async def watch_customers_file(self) -> None:
         """Reload the customers file whenever it changes, until cancelled."""
@@ -41,7 +58,7 @@ class SettingsSource:
         self._stamp = stamp
         try:
             settings = await asyncio.to_thread(load_feature_settings, self._config, self._books)
-            self.log.record(settings, self._results.until)
+            self._configured, self.is_recorded = settings, False
         except OperationalError as error:
             log.error("the previous customers file stays in use", why=str(error))
 

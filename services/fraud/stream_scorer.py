@@ -9,28 +9,40 @@ import asyncio
 import math
 import time
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import Final
 
 import structlog
+from sqlalchemy import Connection
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.app.reader import retry_until_success
+from tallystick.network.wire.genesis import genesis_hash
+from tallystick.server.http.readiness import DATABASE_UNAVAILABLE
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.fraud_tables import HEALTH_REPORT_INTERVAL_S, Health
+from tallystick.services.db.leases import LeaseLost
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import poll_payments
-from tallystick.services.fraud.score_recorder import ResultBuffer, write_results
+from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, encode_state
+from tallystick.services.fraud.score_recorder import (
+    RecordedScoresLost,
+    ResultBuffer,
+    read_recorded_position,
+    write_results,
+)
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
 from tallystick.services.fraud.screening.late_screening import screen_ordered_payments
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.fraud.settings_source import SettingsSource
+from tallystick.services.fraud.shared_files import LogConflict, store_files
 
 PAYMENTS_MAX: Final = 500
 """Maximum number of payments per database read."""
@@ -48,6 +60,10 @@ BACKOFF_FACTOR: Final = 5
 """Back-off factor. After waiting for the CPU, the stream sleeps for this multiple of the wait time,
 or of its work time if that is shorter.
 """
+SNAPSHOT_INTERVAL_S: Final = 300
+"""Minimum interval between snapshots. It grows, so that they take at most 0.3 % of the time."""
+SNAPSHOT_BYTES_MAX: Final = 2**29
+"""Size above which a snapshot is not stored in the database, whose values end at 1 GB."""
 
 log = structlog.get_logger("fraud")
 
@@ -64,11 +80,21 @@ class ScoringStream:
         *,
         monitor: RuleMonitor | None = None,
         screener: Screener | None = None,
+        settings: SettingsSource | None = None,
     ) -> None:
         self.scorer = scorer
         self.monitor = monitor or RuleMonitor()
         self.progress = FraudServiceStatus()
+        self.is_recording = True
+        """False in a standby, which processes only the payments that another has recorded."""
+        self.has_caught_up = False
+        """Whether the stream has reached its end since it started or took over."""
         self._books = books
+        self._primary = (books if screener is None else screener.books).database
+        self._settings = settings
+        self._fence: Callable[[Connection], None] = lambda _: None
+        self._step_lock = asyncio.Lock()
+        self._snapshot_due_s = time.monotonic() + SNAPSHOT_INTERVAL_S
         self._results = results
         self._handler = handler
         self._screener = screener
@@ -80,12 +106,14 @@ class ScoringStream:
         """Process new payments from the books database until cancelled."""
         while True:
             try:
-                is_caught_up = await self.process_next_batch()
-                if self._is_write_due():
-                    await self.write_results()
+                async with self._step_lock:
+                    is_caught_up = await self._run_step()
+            except LogConflict:
+                raise RecordedScoresLost from None
             except (OperationalError, Refused) as error:
-                self.progress.blocked_reason = str(error)
-                await self._retry_write()
+                if not isinstance(error, LeaseLost):
+                    self.report_failure(str(error))
+                await asyncio.sleep(RETRY_DELAY_S)
                 continue
             self.progress.blocked_reason = ""
             if is_caught_up:
@@ -93,19 +121,90 @@ class ScoringStream:
             elif self.progress.is_caught_up:
                 await asyncio.sleep(self._backoff_s)
 
+    async def take_over(self, fence: Callable[[Connection], None]) -> None:
+        """Start recording where the previous instance stopped. `fence` guards every write."""
+        async with self._step_lock:
+            self._fence = fence
+            await self._books.database.write(fence)
+            await self._follow_recorded_position()
+            if not self.is_recorded:  # Otherwise the history and the store would share payments.
+                await self.write_results()
+            if self._handler is not None:
+                await self._handler.take_over(fence)
+            if self._settings is not None:
+                self._settings.is_recorded = False
+            self.is_recording, self.has_caught_up = True, False
+
+    async def stop_recording(self) -> None:
+        """Write the pending results, and continue as a standby."""
+        async with self._step_lock:
+            was_recording, self.is_recording = self.is_recording, False
+            if was_recording:
+                await self.write_results()
+
+    @property
+    def is_recorded(self) -> bool:
+        """Whether the results of all payments in the history are stored."""
+        return self._results.until == self._results.written_until
+
+    async def save_snapshot(self) -> None:
+        """Store the history in the database, if a start can resume from it."""
+        if self.has_caught_up and self.is_recorded:
+            started_s = time.monotonic()
+            content = encode_state(genesis_hash(self._books.genesis), self.scorer)
+            duration_s = max(1.0, time.monotonic() - started_s)
+            self._snapshot_due_s = started_s + SNAPSHOT_INTERVAL_S * duration_s
+            if len(content) <= SNAPSHOT_BYTES_MAX:
+                await self._primary.write_durably(store_files, {SNAPSHOT_FILE: content})
+
+    def report_failure(self, error: str) -> None:
+        """Make the service unready until the next step succeeds."""
+        if not self.progress.blocked_reason:
+            log.warning("payments are not scored", why=error)
+        self.progress.blocked_reason = DATABASE_UNAVAILABLE
+
+    async def _run_step(self) -> bool:
+        if not self.is_recording:
+            await self._follow_recorded_position()
+        else:
+            if self.progress.blocked_reason:  # Reading on instead would use unbounded memory.
+                await self.write_results()
+            if self._settings is not None:
+                await self._settings.record(self._primary, self._results.until)
+        is_caught_up = await self.process_next_batch()
+        self.has_caught_up |= is_caught_up
+        if self.is_recording and self._is_write_due():
+            await self.write_results()
+        if time.monotonic() >= self._snapshot_due_s:
+            await self.save_snapshot()
+        return is_caught_up
+
+    async def _follow_recorded_position(self) -> None:
+        recorded_until = await self._primary.read(read_recorded_position)
+        if self._settings is not None:
+            await self._settings.synchronize(self._primary)
+        self._results.follow(recorded_until)
+
     async def process_next_batch(self) -> bool:
         """Process the next batch of payments, and return whether the stream has caught up."""
         batch = await self._books.run_query(poll_payments, self._position, PAYMENTS_MAX)
         if batch is None:
-            self.progress.is_caught_up = True
             return True
+        is_caught_up, until = batch.is_caught_up, self._results.until
+        if not self.is_recording and batch.payments and batch.payments[-1].position > until:
+            recorded = [payment for payment in batch.payments if payment.position <= until]
+            batch, is_caught_up = replace(batch, payments=recorded, until=until), True
         if self._handler is not None:
             self._handler.update_from_block(batch)
         await self._screen_missed_payments(batch.payments)
         started_s = time.monotonic()
         cpu_started_s = time.process_time()
-        for start in range(0, len(batch.payments), SLICE_SIZE):
-            self._process_payments(batch.payments[start : start + SLICE_SIZE])
+        start = 0
+        while start < len(batch.payments):  # A slice never ends between the legs of a payment.
+            last_position = batch.payments[start : start + SLICE_SIZE][-1].position
+            end = bisect_right(batch.payments, last_position, key=lambda payment: payment.position)
+            self._process_payments(batch.payments[start:end])
+            start = end
             await asyncio.sleep(0)
         cpu_time_s = time.process_time() - cpu_started_s
         waited_s = max(0.0, time.monotonic() - started_s - cpu_time_s)
@@ -113,12 +212,11 @@ class ScoringStream:
         self._position = max(self._position, batch.until)
         if batch.is_caught_up:
             self.progress.height = batch.as_of.height
-            self.progress.lag_ms = 0
-            self.progress.is_caught_up = True
         else:
-            self.progress.height = decode_position(self._position).height - 1
-            self.progress.lag_ms = batch.as_of.time_ms - self.scorer.history.time_ms
-        return batch.is_caught_up
+            self.progress.height = max(0, decode_position(self._position).height - 1)
+        lag_ms = batch.as_of.time_ms - self.scorer.history.time_ms
+        self.progress.lag_ms = 0 if is_caught_up else lag_ms
+        return is_caught_up
 
     async def write_results(self) -> None:
         """Write pending results and the service's health to the database. If that fails, raise
@@ -127,7 +225,12 @@ class ScoringStream:
         while self._results.explain_next_alert():  # noqa: ASYNC110  # requests are served between steps
             await asyncio.sleep(0)
         health = self._update_health()
-        await self._books.database.write(write_results, self._results, health, unix_ms())
+
+        def write(connection: Connection) -> None:
+            self._fence(connection)
+            write_results(connection, self._results, health, unix_ms())
+
+        await self._books.database.write(write)
         self._results.mark_written()
         self._last_write_s = time.monotonic()
 
@@ -151,6 +254,8 @@ class ScoringStream:
         )
         for payment in payments[:recorded_count]:
             self.scorer.update_without_scoring(payment)
+            if self._handler is not None:
+                self._handler.mark_ordered(payment)
         if new_payments := payments[recorded_count:]:
             scores = self.scorer.process_payments(new_payments, self.monitor.queue_alerts)
             alerts = self.monitor.drain_alerts()
@@ -167,6 +272,7 @@ class ScoringStream:
                 score = signed_score or scores_by_leg.get((payment.position, payment.leg))
                 if score is not None and self._results.queue_alert(payment, score):
                     self.progress.alert_count += 1
+            self._results.ordered += [payment.digest_end for payment in new_payments]
             self.progress.payments += len(new_payments)
         self._position = payments[-1].position
 
@@ -180,16 +286,6 @@ class ScoringStream:
         return time.monotonic() - self._last_write_s >= (
             WRITE_INTERVAL_S if has_changes else HEALTH_REPORT_INTERVAL_S / 2
         )
-
-    async def _retry_write(self) -> None:
-        """Retry writing the pending results until it succeeds. Reading more payments in the
-        meantime would use unbounded memory.
-        """
-        await asyncio.sleep(RETRY_DELAY_S)
-        await retry_until_success(self.write_results, self._set_blocked_reason, RETRY_DELAY_S)
-
-    def _set_blocked_reason(self, reason: str) -> None:
-        self.progress.blocked_reason = reason
 
     def _update_health(self) -> Health:
         """Return the service's current health, and log a warning when drift begins."""

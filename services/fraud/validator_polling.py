@@ -1,7 +1,8 @@
 """Fetches the payments that await an assessment from every validator, and returns the attestations.
 
 Each validator has one long poll, which also delivers the results of the previous batch. A validator
-that fails affects no other. The node's side is `node.api.assessment_exchange`.
+that fails affects no other. A standby only tests its access. The node's side is
+`node.api.assessment_exchange`.
 """
 
 import asyncio
@@ -17,13 +18,11 @@ import structlog
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.score_request import EXCHANGE_PATH, BatchReply, Exchange, Question
+from tallystick.services.db.leases import LeaseLost
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.health import FraudServiceStatus
-from tallystick.services.fraud.score_requests import (
-    WAIT_SHARE,
-    ScoreRequestHandler,
-    choose_slice_size,
-)
+from tallystick.services.fraud.requested_payments import choose_slice_size
+from tallystick.services.fraud.score_requests import WAIT_SHARE, ScoreRequestHandler
 from tallystick.services.fraud.validator_access import ValidatorAccess
 from tallystick.wallet.transport.endpoints import Endpoint, Silent
 from tallystick.wallet.transport.responses import error_from_http_response
@@ -101,6 +100,7 @@ class ValidatorPolling:
         slice_size = choose_slice_size(budget_s)
         attestations: list[bytes] = []
         deferred: set[bytes] = set()
+        failed: set[bytes] = set()
         processed_count = 0
         while processed_count < len(request.payments):
             start = processed_count
@@ -118,39 +118,54 @@ class ValidatorPolling:
                     math.inf,  # this loop enforces the time budget
                     credentials,
                     deferred,
+                    failed,
                 )
                 self._log_error("assessing payments", "")
+            except LeaseLost:
+                deferred.update(request.payments[start:processed_count])
             except (OperationalError, Refused) as error:
+                failed.update(request.payments[start:processed_count])
                 self._log_error("assessing payments", str(error))
             if time.monotonic() > deadline_s:
                 break
         self._status.answered += len(attestations)
-        deferred_indexes = tuple(
-            index for index, raw in enumerate(request.payments) if raw in deferred
+        deferred_indexes, failed_indexes = (
+            tuple(index for index, raw in enumerate(request.payments) if raw in raws)
+            for raws in (deferred, failed - deferred)
         )
-        return BatchReply(request.batch, attestations, processed_count, deferred_indexes)
+        return BatchReply(
+            request.batch, attestations, processed_count, deferred_indexes, failed_indexes
+        )
 
     async def _serve(self, validator: Endpoint) -> None:
         """Poll one validator for batches until cancelled. Each poll carries the last reply."""
         reply = None
         while True:
-            is_connected = self._status.validators[validator.name]
+            is_standby = self._status.is_standby
+            may_wait = self._status.validators[validator.name] and not is_standby
             try:
-                request = await self._exchange(validator, reply, POLL_MS if is_connected else 0)
+                request = await self._exchange(
+                    validator, reply, POLL_MS if may_wait else 0, is_standby
+                )
             except (Silent, OperationalError) as error:
                 self._status.validators[validator.name] = False
                 self._log_error(validator.name, str(error))
                 await asyncio.sleep(RECONNECT_DELAY_S)
                 continue
-            self._status.validators[validator.name] = True
+            self._status.validators[validator.name] = self._status.was_connected = True
             self._log_error(validator.name, "")
-            reply = None if request is None else await self.assess_batch(request)
+            reply = None if request is None or is_standby else await self.assess_batch(request)
+            # A node of an earlier release gives batches to a standby, so it is not asked again.
+            until_s = time.monotonic() + POLL_MS / 1_000 if request is None else math.inf
+            while is_standby and self._status.is_standby and time.monotonic() < until_s:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
 
     async def _exchange(
-        self, validator: Endpoint, reply: BatchReply | None, poll_ms: int
+        self, validator: Endpoint, reply: BatchReply | None, poll_ms: int, is_standby: bool
     ) -> Question | None:
         """Send a reply, and return the next batch, or None if none arrives within `poll_ms`."""
-        exchange = Exchange(await self._get_key_proof(validator.entry.node), reply, poll_ms)
+        key_proof = await self._get_key_proof(validator.entry.node)
+        exchange = Exchange(key_proof, reply, poll_ms, self._status.term, is_standby)
         response = await self._access.endpoints.call(
             validator,
             "POST",

@@ -18,6 +18,7 @@ from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.drift import FeatureDistributions
 from tallystick.services.fraud.features import NAMES_BY_VERSION, VERSION
+from tallystick.services.fraud.model_approval import FileOpener, open_local_file
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.score_scale import Scale
 from tallystick.services.fraud.models.training import TrainingResult
@@ -74,16 +75,26 @@ def save_model(
     return name
 
 
-def load_model(models_dir: Path, name: str) -> TrainedTrees:
-    """Load the model called `name`. Raise `OperationalError` if files are missing or do not match
-    the digest in its name.
+def read_model_files(
+    models_dir: Path, name: str, open_file: FileOpener = open_local_file
+) -> dict[str, bytes]:
+    """Return a model's files. Raise `OperationalError` if they are missing or do not match the
+    digest in its name.
     """
-    files = {filename: _read_model_file(models_dir / name / filename) for filename in _FILES}
+    files = {file: _read_model_file(models_dir / name / file, open_file) for file in _FILES}
     if compute_model_name(files) != name:
         raise OperationalError(
             f"{models_dir / name}: the model has been modified; its files do not match the digest "
             "in its name"
         )
+    return files
+
+
+def load_model(
+    models_dir: Path, name: str, open_file: FileOpener = open_local_file
+) -> TrainedTrees:
+    """Load the model called `name`. Raise `OperationalError` if it is missing or invalid."""
+    files = read_model_files(models_dir, name, open_file)
     try:
         metadata = msgspec.json.decode(files[METADATA_FILE], type=ModelMetadata)
         text = files[TREES_FILE].decode()
@@ -106,9 +117,9 @@ def compute_model_name(files: Mapping[str, bytes]) -> str:
     return _TAG.hash(file_digests).hex()
 
 
-def _read_model_file(path: Path) -> bytes:
+def _read_model_file(path: Path, open_file: FileOpener) -> bytes:
     try:
-        with path.open("rb") as file:
+        with open_file(path) as file:
             content = file.read(BYTES_MAX + 1)
     except OSError as error:
         raise OperationalError(f"{path}: {error.strerror}") from None

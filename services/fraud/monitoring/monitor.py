@@ -25,6 +25,7 @@ from tallystick.services.books.compliance.alerts.store import (
 )
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.features import PaymentHistory
+from tallystick.services.fraud.model_approval import FileOpener, open_local_file
 from tallystick.services.fraud.monitoring.rule_store import (
     RuleStore,
     check_bank_exists,
@@ -130,7 +131,12 @@ class RuleMonitor:
         return self._hourly_alert_counts[hit.customer, hit.rule.name] <= HOURLY_MAX
 
 
-def start_monitor(config: FraudConfig, genesis: Genesis, banks: Banks | None = None) -> RuleMonitor:
+def start_monitor(
+    config: FraudConfig,
+    genesis: Genesis,
+    banks: Banks | None = None,
+    open_file: FileOpener = open_local_file,
+) -> RuleMonitor:
     """Load the active rules of every bank in fraud.toml. `banks` defaults to the founders.
 
     Raises:
@@ -141,7 +147,7 @@ def start_monitor(config: FraudConfig, genesis: Genesis, banks: Banks | None = N
         check_bank_exists(bank_config.bank, banks or Banks.of(genesis))
     decimals = genesis_decimals(genesis)
     monitor = RuleMonitor(
-        [RuleStore(config.rules, bank_config, decimals) for bank_config in config.monitoring]
+        [RuleStore(config.rules, bank, decimals, open_file) for bank in config.monitoring]
     )
     monitor.reload()
     if monitor.errors:

@@ -22,21 +22,23 @@ from tallystick.services.fraud.model_approval import (
     ApprovalState,
     DecisionKind,
     DecisionLogReader,
+    FileOpener,
     LogPolicy,
     SigningKey,
     check_signer,
+    open_local_file,
     record_decision,
 )
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rules import RuleSet
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, read_toml
 
-_POLICY: Final = LogPolicy("rule set", "proposed", "[monitoring.officers]", has_fallback=False)
+RULE_LOG: Final = LogPolicy("rule set", "proposed", "[monitoring.officers]", has_fallback=False)
 
 
-def read_rule_file(path: Path) -> bytes:
+def read_rule_file(path: Path, open_file: FileOpener = open_local_file) -> bytes:
     """Read a rule file, up to one byte more than `parse_rules` accepts."""
-    with path.open("rb") as file:
+    with open_file(path) as file:
         return file.read(FILE_BYTES_MAX + 1)
 
 
@@ -56,13 +58,19 @@ class RuleStore:
     """One bank's rule versions and decision log. Every method may raise `OperationalError`."""
 
     def __init__(
-        self, rules_dir: Path, settings: MonitoredBank, decimals: Mapping[str, int]
+        self,
+        rules_dir: Path,
+        settings: MonitoredBank,
+        decimals: Mapping[str, int],
+        open_file: FileOpener = open_local_file,
     ) -> None:
         """`rules_dir` is the directory of all banks. `decimals` is as in `parse_rules`."""
         self.bank = settings.bank
         self.folder = rules_dir / str(settings.bank)
-        self._settings, self._decimals = settings, decimals
-        self._log = DecisionLogReader(self.folder, settings.keys, settings.trusted_until, _POLICY)
+        self._settings, self._decimals, self._open_file = settings, decimals, open_file
+        self._log = DecisionLogReader(
+            self.folder, settings.keys, settings.trusted_until, RULE_LOG, open_file
+        )
 
     def read_state(self) -> ApprovalState:
         """Verify the log, and return the active version (`running`) and the proposed one
@@ -78,7 +86,7 @@ class RuleStore:
         """Return a stored version after verifying its hash."""
         path = self.path(version)
         try:
-            content = read_rule_file(path)
+            content = read_rule_file(path, self._open_file)
         except OSError as error:
             raise OperationalError(f"{path}: {error.strerror}") from None
         if sha256(content).hexdigest() != version:
@@ -147,7 +155,7 @@ class RuleStore:
             signer_name,
             signer,
             settings.trusted_until,
-            _POLICY,
+            RULE_LOG,
         )
 
     def _parse_for_bank(self, content: bytes, source: str) -> RuleSet:

@@ -38,7 +38,7 @@ class Workspace:
     def __init__(self, config: FraudConfig) -> None:
         self.account_names: dict[bytes, str] = {}
         """Each account's identifier as the replayed history file spells it."""
-        self._config = config
+        self.config = config
         self._genesis = None if config.books is None else self._run_query(_get_genesis)
         self._decimals = {} if self._genesis is None else genesis_decimals(self._genesis)
 
@@ -47,10 +47,10 @@ class Workspace:
         """The legal thresholds and kinds of customer that the live service uses."""
 
         async def read(books: Books) -> FeatureSettings:
-            return load_feature_settings(self._config, books)
+            return load_feature_settings(self.config, books)
 
         return (
-            load_feature_settings(self._config) if self._genesis is None else self._run_query(read)
+            load_feature_settings(self.config) if self._genesis is None else self._run_query(read)
         )
 
     def build_starter_file(self, bank: int, code: str, legal_threshold: str) -> bytes:
@@ -88,7 +88,7 @@ class Workspace:
         """Return a bank's store. `bank` can be None if fraud.toml lists only one bank, or if
         `officer` works for only one.
         """
-        banks = self._config.monitoring
+        banks = self.config.monitoring
         matches = [entry for entry in banks if bank in (None, entry.bank)]
         if len(matches) > 1:
             matches = [entry for entry in matches if officer in entry.officers]
@@ -101,11 +101,11 @@ class Workspace:
                 f"fraud.toml has no [[monitoring]] table for {bank_label}; add one with the bank's "
                 "number and its officers' keys"
             )
-        return RuleStore(self._config.rules, matches[0], self._decimals)
+        return RuleStore(self.config.rules, matches[0], self._decimals)
 
     def load_active_rules(self, bank: int) -> RuleSet | None:
         """Return a bank's active rules, if it has any."""
-        if all(entry.bank != bank for entry in self._config.monitoring):
+        if all(entry.bank != bank for entry in self.config.monitoring):
             return None
         store = self.open_store(bank)
         version = store.read_state().active
@@ -145,7 +145,7 @@ class Workspace:
 
     def _run_query(self, query: Callable[[Books], Awaitable[T]]) -> T:
         async def run() -> T:
-            books = open_books_database(self._config)
+            books = open_books_database(self.config)
             try:
                 return await query(books)
             except Refused as error:

@@ -10,6 +10,7 @@ from tallystick.network.proofs.governance_records import ATTESTER
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import LimitRow
+from tallystick.services.books.compliance.screening.lists import list_versions
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import list_asset_codes
@@ -17,6 +18,7 @@ from tallystick.services.books.queries.limit_rows import (
     get_bank_role_holders,
     list_active_limit_sets,
 )
+from tallystick.services.books.queries.name_lookup import lookup_account_bank
 from tallystick.services.books.queries.versions import ControlQuery
 
 TIERS: Final = range(4)
@@ -78,6 +80,15 @@ def read_coverage(snapshot: ReadSnapshot, bank: int) -> Coverage:
         fail_open += _format_tier_labels(asset, fail_open_tiers)
     attester = get_bank_role_holders(snapshot, viewer, bank).get(ATTESTER)
     return Coverage(attester.account if attester else None, without_rule, fail_open)
+
+
+def lacks_required_list(snapshot: ReadSnapshot, account: bytes) -> bool:
+    """Return whether an account is the attester of a bank with a screening rule and no list."""
+    bank = lookup_account_bank(snapshot, account)
+    if bank is None or list_versions(snapshot.connection, bank):
+        return False
+    coverage = read_coverage(snapshot, bank)
+    return coverage.attester == account and coverage.without_rule != [*list_asset_codes(snapshot)]
 
 
 async def describe_coverage_gaps(books: Books, bank: int) -> list[str]:

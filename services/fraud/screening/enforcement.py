@@ -177,7 +177,7 @@ class HitEnforcement:
         self, bank: int, lists: LoadedLists, payments: Sequence[BankPayment]
     ) -> list[Finding]:
         """Return a finding for each party to these payments that matches a sanctions list."""
-        requests = [_describe_payment(bank, payment) for payment in payments]
+        requests = [describe_pending_payment(bank, payment) for payment in payments]
         parties = await self._books.run_query(
             read_named_parties,
             self._vault,
@@ -236,7 +236,7 @@ class HitEnforcement:
             if reason in (None, RejectReason.NOT_PENDING):
                 self._applied[payment.digest] = actions[payment.digest]
         await self._books.database.write_durably(_record_refusals, payments, reasons)
-        _require_accepted(reasons, harmless=(RejectReason.NOT_PENDING,))
+        require_accepted(reasons, harmless=(RejectReason.NOT_PENDING,))
         log.info("pending payments updated for hits", bank=bank, payments=len(payments))
         return len(due_digests) > BATCH_SIZE
 
@@ -251,7 +251,7 @@ class HitEnforcement:
         now_ms = self._clock_ms()
         for payment in payments:
             linked_ids = connection.scalars(select(BLOCKED.c.hit).filter_by(digest=payment.digest))
-            blocked = _describe_payment(bank, payment).to_blocked(now_ms)
+            blocked = describe_pending_payment(bank, payment).to_blocked(now_ms)
             new_ids = hits[payment.digest].keys() - set(linked_ids)
             findings = [
                 Finding(bank, hit.party, hit.matches, payment.payer, blocked)
@@ -268,7 +268,7 @@ class HitEnforcement:
             block for payment in payments for block in self._build_amount_restrictions(payment)
         ]
         if blocks and not await self._books.run_query(_ledger_blocks_returned_funds):
-            _require_accepted(
+            require_accepted(
                 await self._submit(blocks),
                 harmless=(RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
             )
@@ -315,7 +315,7 @@ class HitEnforcement:
             else:
                 await write(freezes.complete_freeze, hit)
             reasons += results
-        _require_accepted(reasons, harmless=(RejectReason.NO_RESTRICTION,))
+        require_accepted(reasons, harmless=(RejectReason.NO_RESTRICTION,))
         return False
 
     def _read_due_freezes(self, snapshot: ReadSnapshot, bank: int) -> list[_Freeze]:
@@ -407,7 +407,8 @@ def _choose_pause_action(states: Collection[HitState]) -> PauseAction:
     return PauseAction.PAUSE if "open" in states else PauseAction.RESUME
 
 
-def _describe_payment(bank: int, payment: BankPayment) -> PaymentToScreen:
+def describe_pending_payment(bank: int, payment: BankPayment) -> PaymentToScreen:
+    """Return what screening needs to know about one of the bank's pending payments."""
     asset = payment.legs[0].asset
     total_minor = sum(leg.amount_minor for leg in payment.legs if leg.asset == asset)
     payees = tuple(leg.payee for leg in payment.legs)
@@ -416,9 +417,10 @@ def _describe_payment(bank: int, payment: BankPayment) -> PaymentToScreen:
     )
 
 
-def _require_accepted(
+def require_accepted(
     reasons: Sequence[RejectReason | None], harmless: Collection[RejectReason]
 ) -> None:
+    """Raise `OperationalError` for the first rejection whose reason is not `harmless`."""
     for reason in reasons:
         if reason is not None and reason not in harmless:
             raise OperationalError(f"the ledger rejected a transaction with {reason.code}")

@@ -54,6 +54,10 @@ class ListActivation:
         for suffix in map(id_suffix, digests):
             deadlines[suffix] = max(deadlines.pop(suffix, 0), now_ms + self._attested_ms)
 
+    def take_over(self) -> None:
+        """Note that another instance may have attested payments since this one last did."""
+        self._known_banks.clear()
+
     def mark_checked(self, bank: int, lists: LoadedLists, position: int) -> None:
         """Note that the pending payments up to a position are screened, and paused if they hit."""
         self._checked[bank] = lists, position

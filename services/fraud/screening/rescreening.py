@@ -65,33 +65,28 @@ class _DirectoryScan:
 class BackgroundScreening:
     """Runs all screening that no node is waiting for."""
 
-    def __init__(
-        self,
-        screener: Screener,
-        clock_ms: Callable[[], int] = unix_ms,
-        is_caught_up: Callable[[], bool] = lambda: True,
-    ) -> None:
-        """Create the tasks. `is_caught_up` returns whether `late_screening` has seen the payments
-        of an outage, whose requests are kept until then.
-        """
-        self._is_caught_up = is_caught_up
+    def __init__(self, screener: Screener, clock_ms: Callable[[], int] = unix_ms) -> None:
         self._screener, self._clock_ms = screener, clock_ms
         self._books, self._vault = screener.books, screener.vault
         self._scans: dict[int, _DirectoryScan] = {}
         self._incoming = IncomingScreening(screener, clock_ms)
 
     async def run(self) -> None:
-        """Screen until cancelled."""
+        """Screen until cancelled. Call it only in the active instance, once `late_screening` has
+        seen the payments of an outage, because this deletes their requests.
+        """
+        self._screener.activation.take_over()
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(
-                self._run_repeatedly("reading lists", self._reload_lists, DIRECTORY_POLL_S)
-            )
             tasks.create_task(
                 self._run_repeatedly("screening messages", self.screen_requests, REQUEST_POLL_S)
             )
             tasks.create_task(
                 self._run_repeatedly("rescreening", self.screen_directories, DIRECTORY_POLL_S)
             )
+
+    async def follow_lists(self) -> None:
+        """Load changed lists and store the findings of attested hits, until cancelled."""
+        await self._run_repeatedly("reading lists", self._reload_lists, DIRECTORY_POLL_S)
 
     async def screen_requests(self) -> bool:
         """Screen some of the gateway's requests, and return whether more are waiting."""
@@ -225,10 +220,9 @@ class BackgroundScreening:
                 state.is_in_force,
             )
             report_progress(connection, progress)
-            if self._is_caught_up():
-                screening_requests.delete_expired_requests(connection, now_ms - REQUEST_MARGIN_MS)
+            screening_requests.delete_expired_requests(connection, now_ms - REQUEST_MARGIN_MS)
 
-        await self._books.database.write(write_progress)
+        await self._books.database.write_durably(write_progress)  # which retries a conflict
         state.reported_ms = now_ms
 
     async def _reload_lists(self) -> bool:

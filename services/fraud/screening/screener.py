@@ -163,24 +163,30 @@ class Screener:
         now_ms: int,
         deadline_s: float,
         certified_names: Mapping[bytes, CertifiedName] | None = None,
+        failed: set[bytes] | None = None,
     ) -> dict[bytes, ScreeningResult]:
         """Return the result for each payment by its digest.
 
         A payment has no result if its bank has no list, if the database fails, or if the monotonic
         clock passes `deadline_s` first. It is reported as clear only if no required name is
         missing, and all were screened against the lists that are in force now. `certified_names`
-        are those of the payee credentials, by digest.
+        are those of the payee credentials, by digest. `failed` receives the digests of the payments
+        whose database or lists are unavailable.
         """
         results: dict[bytes, ScreeningResult] = {}
+        failed = set() if failed is None else failed
+        unloaded_banks = {version.bank for version in self.status.lists} - self.lists.keys()
+        failed.update(payment.digest for payment in payments if payment.bank in unloaded_banks)
         for bank in {payment.bank for payment in payments} & self.lists.keys():
             bank_payments = [payment for payment in payments if payment.bank == bank]
             try:
                 bank_results = await self._screen_for_bank(
-                    bank, bank_payments, now_ms, deadline_s, certified_names or {}
+                    bank, bank_payments, now_ms, deadline_s, certified_names or {}, failed
                 )
                 self.set_error("screening payments", "")
             except (OperationalError, Refused) as error:
                 bank_results = {}
+                failed.update(payment.digest for payment in bank_payments)
                 self.set_error("screening payments", str(error))
             self.status.payments.update(
                 completed=len(bank_results), incomplete=len(bank_payments) - len(bank_results)
@@ -231,6 +237,7 @@ class Screener:
         now_ms: int,
         deadline_s: float,
         certified_names: Mapping[bytes, CertifiedName],
+        failed: set[bytes],
     ) -> dict[bytes, ScreeningResult]:
         """Screen one bank's payments until the deadline, and return the results by digest."""
         lists = self.lists.get(bank)
@@ -267,6 +274,8 @@ class Screener:
                 self.status.unnamed_payments += 1
             elif is_current:
                 results[payment.digest] = ScreeningResult(is_hit=False, lists=lists.digest)
+            else:
+                failed.add(payment.digest)
             if time.monotonic() > deadline_s:
                 break
         else:  # Every entry has been matched, so this only reads the cache.

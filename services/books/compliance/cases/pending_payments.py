@@ -64,7 +64,7 @@ def list_pending_payments(
 ) -> list[BankPayment]:
     """Return the bank's pending payments that began after a position, oldest first."""
     waits = snapshot.tables.waits.c
-    query = _select_pending(snapshot, bank).where(waits.position > after_position)
+    query = select_pending_legs(snapshot, bank).where(waits.position > after_position)
     digests = query.with_only_columns(waits.digest, waits.position).distinct()
     rows = snapshot.connection.execute(digests.order_by(waits.position).limit(limit))
     return load_pending_payments(snapshot, bank, [row.digest for row in rows])
@@ -79,7 +79,7 @@ def load_pending_payments(
     payments = tables.payments.c
     payees = tables.accounts.alias("payees")
     query = (
-        _select_pending(snapshot, bank)
+        select_pending_legs(snapshot, bank)
         .add_columns(payments.id, payments.kind, tables.assets.c.code)
         .add_columns(payees.c.account.label("payee_account"))
         .join(tables.payments, (payments.position == waits.position) & (payments.leg == waits.leg))
@@ -103,7 +103,7 @@ def find_pending_hits(
     payment.
     """
     waits = snapshot.tables.waits.c
-    pending_legs = _select_pending(snapshot, bank)
+    pending_legs = select_pending_legs(snapshot, bank)
     if digest is not None:
         pending_legs = pending_legs.where(waits.digest == digest)
     columns = waits.digest, waits.position, HITS.c.id, HITS.c.state, HITS.c.decided_ms
@@ -169,7 +169,7 @@ def describe_hits(
     ]
 
 
-def _select_pending(snapshot: ReadSnapshot, bank: int) -> Select[Any]:
+def select_pending_legs(snapshot: ReadSnapshot, bank: int) -> Select[Any]:
     """Return a query for the legs of the bank's pending payments, with the payer's account."""
     waits = snapshot.tables.waits
     payers = snapshot.tables.accounts.alias("payers")

@@ -135,3 +135,21 @@ HEALTH: Final = Table(
 reports at least every `HEALTH_REPORT_INTERVAL_S`.
 """
 HEALTH_REPORT_INTERVAL_S: Final = 10
+
+FILES: Final = Table(
+    "fraud_files",
+    STORE_METADATA,
+    Column("name", String(160), primary_key=True),
+    Column("content", LargeBinary, nullable=False),
+)
+"""Models, monitoring rules, their decision logs, the settings log and the history's snapshot."""
+
+IN_FLIGHT: Final = Table(
+    "fraud_in_flight",
+    STORE_METADATA,
+    Column("digest_end", Number, primary_key=True, autoincrement=False),
+    Column("digest", LargeBinary, nullable=False),
+    Column("time_ms", Number, nullable=False),
+    Column("payment", LargeBinary, nullable=False),
+)
+"""The encoded payments that were assessed, and are not yet within `SCORED_RANGES`."""

@@ -48,7 +48,7 @@ async def test_external_signer_signs_each_score_once_outside_event_loop(bank):
     hsm.is_present = False
     with pytest.raises(OperationalError, match="the token is not present"):
         await bank.answers.score_payments([payment], ledger.now_ms)
-    assert "the token is not present" in await find_problem(bank, hsm.signer)
+    assert "the signer is unavailable" in await find_problem(bank, hsm.signer)
 
     hsm.is_present = True
     (score,) = await bank.answers.score_payments([payment], ledger.now_ms)
@@ -56,7 +56,7 @@ async def test_external_signer_signs_each_score_once_outside_event_loop(bank):
     assert len(hsm.threads) == 1
     assert threading.current_thread() not in hsm.threads
     assert [outcome.status for outcome in ledger.seal(score, payment)] == [Status.SETTLED] * 2
-    assert "token" not in await find_problem(bank, hsm.signer)
+    assert "signer" not in await find_problem(bank, hsm.signer)
 
 
 async def test_key_of_another_account_is_reported(bank):

@@ -25,6 +25,7 @@ async def test_readyz_requires_one_connected_validator(validators, missing):
             "ready": not missing,
             "missing": missing,
             "height": 7,
+            "standby": False,
             "validators": {
                 "connected": sum(map(bool, validators.values())),
                 "total": len(validators),

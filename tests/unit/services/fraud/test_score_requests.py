@@ -72,7 +72,9 @@ async def test_node_scores_over_http_and_holds_unscored_payment(bank):
             lambda: bank.fake_ledger.now_ms,
             CollectorRegistry(),
         )
-        assert await pay_and_get_status(node) == Status.HELD  # the service has not caught up yet
+        bank.stream.progress.is_standby = True
+        assert await pay_and_get_status(node) == Status.HELD
+        bank.stream.progress.is_standby = False
         await bank.catch_up()
         assert await pay_and_get_status(node) == Status.SETTLED
         await node.close()

@@ -13,7 +13,7 @@ from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayme
 from tallystick.services.fraud.profile_snapshot import load_state, save_state
 from tallystick.services.fraud.replay import replay_scores
 from tallystick.services.fraud.score_recorder import read_recorded_position
-from tallystick.services.fraud.settings_log import SettingsLog
+from tallystick.services.fraud.settings_log import SettingsLog, load_settings_log
 from tallystick.services.fraud.settings_source import SettingsSource
 from tests.unit.services.fraud.model_approvers import ModelApprovers, bank
 from tests.unit.services.fraud.trained_models import strict_model
@@ -36,11 +36,15 @@ def test_thresholds_and_customer_types_accept_human_readable_formats(tmp_path):
         load_feature_settings(write_and_load_config(tmp_path, "[thresholds]\nUSD = '10.000'"))
 
 
-def test_rescored_payments_keep_original_settings(tmp_path):
-    SettingsLog(tmp_path).record(FeatureSettings({"USD": 1}, {b"a": CustomerKind.PERSON}), 10)
+async def test_imported_log_applies_original_settings_to_rescored_payments(database, tmp_path):
+    old_log = SettingsLog()
+    old_log.record(FeatureSettings({"USD": 1}, {b"a": CustomerKind.PERSON}), 10)
     for _ in range(2):  # the database was restored to position 5
-        SettingsLog(tmp_path).record(FeatureSettings({"USD": 2}), 5)
-    log = SettingsLog(tmp_path)
+        old_log.record(FeatureSettings({"USD": 2}), 5)
+    (folder := tmp_path / "settings").mkdir()
+    for number, line in enumerate(old_log.content.splitlines()):
+        (folder / f"{number:08}.json").write_bytes(line)
+    log = await database.write(load_settings_log, folder)
     payments = (
         ObservedPayment(position, 0, b"a", b"b", "USD", 1, PaymentResult.SETTLED)
         for position in (10, 11)
@@ -49,32 +53,32 @@ def test_rescored_payments_keep_original_settings(tmp_path):
         (payment.threshold_minor, payment.payer_kind) for payment in map(log.apply, payments)
     ]
     assert applied == [(0, CustomerKind.UNKNOWN), (2, CustomerKind.UNKNOWN)]
-    first, _second = sorted(tmp_path.iterdir())
+    first, _second = sorted(folder.iterdir())
     first.unlink()
     with pytest.raises(OperationalError, match="restore it from a backup"):
-        SettingsLog(tmp_path)
+        await database.write(load_settings_log, folder)
 
 
 async def test_changed_customer_file_applies_to_scores_and_replay(bank, tmp_path):
     customers, scorer = tmp_path / "c.csv", bank.stream.scorer
     customers.write_text("account,kind\n")
     config = write_and_load_config(tmp_path, "customers = 'c.csv'\n[thresholds]\nUSD = 100")
-    source = SettingsSource(config, bank.books, bank.stream._results)
-    scorer.settings = source.log
+    source, database = SettingsSource(config, bank.books, scorer.settings), bank.books.database
+    await source.record(database, bank.stream._results.until)
     await bank.catch_up()
     assert scorer._recent_features[-1].payee_kind == CustomerKind.UNKNOWN
     for kind in ("business", "not a kind"):
         customers.write_text(f"account,kind\n{bank.bob.account.hex()},{kind}\n")
         await source.reload()
+        await source.record(database, bank.stream._results.until)
     await bank.pay(50_00)
     await bank.catch_up()
     assert (
         scorer._recent_features[-1].payee_kind,
         scorer._recent_features[-1].amount_of_threshold,
     ) == (1, 50)
-    assert not (
-        await replay_scores(bank.books, lambda _: strict_model(), SettingsLog(config.settings_log))
-    ).differ
+    stored_log = await database.read(load_settings_log, config.settings_log)
+    assert not (await replay_scores(bank.books, lambda _: strict_model(), stored_log)).differ
     assert (await replay_scores(bank.books, lambda _: strict_model())).differ
 
 

@@ -132,7 +132,7 @@ async def test_results_survive_database_write_failures(bank, monkeypatch):
     async def failing_write(*arguments):
         if errors:
             raise OperationalError(errors.pop())
-        assert bank.stream.progress.not_ready_reasons == ["the disk is full"]
+        assert bank.stream.progress.blocked_reason == "the database is unavailable"
         await write(*arguments)
         raise asyncio.CancelledError
 

@@ -34,8 +34,11 @@ def sign_transaction(fake_ledger: FakeLedger, kind, sender, **fields) -> bytes:
 
 
 @pytest.fixture
-async def env(tmp_path, monkeypatch):
-    """Alder Bank, whose attester is the service. Its customer has 100.00 USD."""
+async def env(tmp_path, monkeypatch, request):
+    """Alder Bank, whose attester is the service. Its customer has 100.00 USD. A parameter sets
+    the protocol level and the screening row's `if_missing`.
+    """
+    last_level, if_missing = getattr(request, "param", (4, 0))
     monkeypatch.setattr(score_requests, "TIME_BUDGET_S", 60)
     ledger = FakeLedger(replace(make_test_genesis(), governor=CENTRAL))
     payer, attester, listed, other, stranger = (
@@ -44,10 +47,10 @@ async def env(tmp_path, monkeypatch):
     ledger.seal(ledger.make_issue(payer, 100_00))
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     async with screening_bank(database, ledger, tmp_path) as bank:
-        for level in (2, 3, 4):
+        for level in range(2, last_level + 1):
             ledger.raise_level(level)
         rows = (
-            LimitRow(SCREENING.number, 0, False, 0, REJECT),
+            LimitRow(SCREENING.number, 0, False, 0, REJECT, if_missing),
             LimitRow(MONITORING.number, 0, False, 0, HOLD),
         )
         policy = {
@@ -87,6 +90,8 @@ async def env(tmp_path, monkeypatch):
             fake_ledger=ledger,
             bank=bank,
             payer=payer,
+            attester=attester,
+            scorer=scorer,
             listed=listed,
             other=other,
             stranger=stranger,

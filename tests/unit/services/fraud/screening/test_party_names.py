@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 from msgspec.structs import replace
 
+from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.score_request import Question
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
@@ -95,12 +96,14 @@ async def test_hit_is_reported_as_possible_match_until_confirmed(env):
     assert (Assessment.from_value(value).screening_hit, value & POSSIBLE_MATCH) == (True, 0)
 
 
-async def assess_batch(env, payments, later_ms: int = 0):
+async def assess_batch(env, payments, later_ms: int = 0, required=()):
     """Return the service's reply to a node, and the screening results in it."""
     polling = validator_polling.ValidatorPolling(
         SimpleNamespace(), env.handler, None, FraudServiceStatus(), lambda: env.fake_ledger.now_ms
     )
-    question = Question(env.fake_ledger.now_ms + later_ms, payments, True, wait_ms=1, batch=7)
+    question = Question(
+        env.fake_ledger.now_ms + later_ms, payments, True, required, wait_ms=1, batch=7
+    )
     reply = await polling.assess_batch(question)
     values = [TRANSACTION.decode(raw).value for raw in reply.attestations]
     return reply, [Assessment.from_value(value).screening_hit for value in values]
@@ -175,3 +178,14 @@ async def test_unscreened_payment_is_found_when_payee_is_named_later(env):
     await env.bank.name(env.stranger, "Oskel Varnik")
     await env.bank.run_until_idle()
     assert len(await read_payment_alerts(env)) == 1
+
+
+async def test_required_payment_gets_no_attestation_while_database_fails(env, monkeypatch):
+    async def fail(*_):
+        raise OperationalError("the database is down")
+
+    payments = [env.fake_ledger.make_transfer(env.payer, env.other, 1) for _ in range(2)]
+    await assess_batch(env, payments)
+    monkeypatch.setattr(env.bank.screener, "_screen_for_bank", fail)
+    reply, hits = await assess_batch(env, payments, required=(1,))
+    assert (reply.deferred, reply.failed, hits) == ((), (1,), [None])

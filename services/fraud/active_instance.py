@@ -1,0 +1,63 @@
+"""Selects the one instance of the fraud service that assesses payments and does background work.
+
+The others are hot standbys. They follow the ledger up to the recorded position, load the same
+lists, rules and models, and test their access to the validators.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Final, TypeAlias
+
+from tallystick.services.books.app.reader import retry_until_success
+from tallystick.services.db.connections import Database
+from tallystick.services.db.leases import Lease, read_clock_ms
+from tallystick.services.fraud.stream_scorer import ScoringStream
+
+POLL_S: Final = 0.05
+RETRY_DELAY_S: Final = 0.5
+CUT_OFF_S: Final = 1.5
+"""How long an instance that has lost all validators keeps the lease, and then stays away."""
+
+Job: TypeAlias = Callable[[], Coroutine[object, object, None]]
+
+
+async def run_when_active(
+    lease: Lease, database: Database, stream: ScoringStream, jobs: Sequence[Job]
+) -> None:
+    """Compete for the lease once `stream` has caught up, and run `jobs` while it is held."""
+    status = stream.progress
+
+    async def lead() -> None:
+        try:
+            term = await retry_until_success(take_over, stream.report_failure, RETRY_DELAY_S)
+            await _wait_until(lambda: stream.has_caught_up)
+            status.term, status.is_standby, status.is_caught_up = term or 0, False, True
+            async with asyncio.TaskGroup() as group:
+                tasks = [group.create_task(job()) for job in jobs]
+                while True:
+                    await _wait_until(lambda: status.has_lost_validators)
+                    if not await _wait_until(lambda: not status.has_lost_validators, CUT_OFF_S):
+                        break
+                for task in tasks:
+                    task.cancel()
+        finally:
+            status.is_standby, stream.is_recording = True, False
+            status.screening.errors.clear()
+
+    async def take_over() -> int:
+        await stream.take_over(lease.check_held)
+        return await database.read(read_clock_ms)
+
+    await _wait_until(lambda: stream.has_caught_up)
+    status.is_caught_up = not await lease.try_acquire()  # the holder has further to go
+    while True:
+        await lease.run_while_held(lead)
+        await _wait_until(lambda: not status.has_lost_validators, CUT_OFF_S)
+
+
+async def _wait_until(condition: Callable[[], bool], timeout_s: float = float("inf")) -> bool:
+    """Return True once `condition` holds, or False after `timeout_s`."""
+    deadline_s = asyncio.get_running_loop().time() + timeout_s
+    while not condition() and asyncio.get_running_loop().time() < deadline_s:  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
+    return condition()

@@ -1,0 +1,164 @@
+"""Assesses the payments that the ledger held while this service was down.
+
+From level 8, such an assessment releases a hold that only its absence caused. The ledger decides
+that (`contracts.pause_control`), so the attester's key can lift no other hold.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+from sqlalchemy import select
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.governance_records import ATTESTER
+from tallystick.network.proofs.pending_records import PendingState
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.ids import TxDigest
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.controls import Assessment
+from tallystick.services.books.compliance.alerts.store import AlertSide, AlertSource
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.freezes import find_role_holder
+from tallystick.services.books.compliance.cases.pending_payments import (
+    BankPayment,
+    find_pending_hits,
+    load_pending_payments,
+    select_pending_legs,
+)
+from tallystick.services.books.database.cursor import decode_position, first_block_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.fraud_tables import NOTICES
+from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.books.index.projection.controls import find_upgrade_position
+from tallystick.services.books.queries.name_lookup import lookup_account_bank
+from tallystick.services.fraud.monitoring.monitor import RuleMonitor
+from tallystick.services.fraud.score_recorder import read_recorded_position
+from tallystick.services.fraud.score_requests import ScoreRequestHandler
+from tallystick.services.fraud.screening.enforcement import (
+    BATCH_SIZE,
+    Submit,
+    describe_pending_payment,
+    require_accepted,
+)
+from tallystick.services.fraud.screening.screener import Screener
+
+ACTIVITY: Final = "assessing held payments"
+POLL_S: Final = 1.0
+RETRY_MS: Final = 60_000
+"""Pause before a payment without a clear result, such as for a missing name, is screened again."""
+LOOKBACK_BLOCKS: Final = 1_000
+"""How far before a payment its assessment is sought. The ledger rejects a second one anyway."""
+
+
+class LateResults:
+    """Attests the held payments of the attester's bank that have no assessment."""
+
+    def __init__(
+        self,
+        screener: Screener,
+        handler: ScoreRequestHandler,
+        monitor: RuleMonitor,
+        account: bytes,
+        submit: Submit,
+        clock_ms: Callable[[], int] = unix_ms,
+    ) -> None:
+        self._screener, self._handler, self._monitor = screener, handler, monitor
+        self._account, self._submit, self._clock_ms = account, submit, clock_ms
+        self._due_ms: dict[bytes, float] = {}
+        """When each held payment is due, by digest, oldest first. Infinity once it is assessed."""
+
+    async def run(self) -> None:
+        """Work until cancelled."""
+        while True:
+            try:
+                while await self.run_round():
+                    pass
+                self._screener.set_error(ACTIVITY, "")
+            except (OperationalError, Refused) as error:
+                self._screener.set_error(ACTIVITY, str(error))
+            await asyncio.sleep(POLL_S)
+
+    async def run_round(self) -> bool:
+        """Handle a batch of payments, and return whether there was one."""
+        books, now_ms = self._screener.books, self._clock_ms()
+        bank, held_digests = await books.run_query(self._list_held_payments)
+        self._due_ms = {digest: self._due_ms.get(digest, 0) for digest in held_digests}
+        digests = [digest for digest in held_digests if self._due_ms[digest] <= now_ms][:BATCH_SIZE]
+        if not digests:
+            return False
+        unassessed, with_hits = await books.run_query(self._select_unassessed, bank, digests)
+        payments = [payment for payment in unassessed if payment.digest not in with_hits]
+        requests = [describe_pending_payment(bank, payment) for payment in payments]
+        results = await self._screener.screen(requests, now_ms, math.inf)
+        if any(version.bank == bank for version in self._screener.attempted_versions):
+            clear_digests = {digest for digest, result in results.items() if not result.is_hit}
+            payments = [payment for payment in payments if payment.digest in clear_digests]
+        findings = await books.run_query(self._read_recorded_findings, bank, payments)
+        drafts = await self._handler.assess_held_payments(payments, results, findings, now_ms)
+        reasons = await self._submit([replace(draft, witnesses=()) for draft in drafts])
+        self._due_ms |= dict.fromkeys(digests, math.inf)
+        for payment in set(unassessed).difference(payments):
+            self._due_ms[payment.digest] = now_ms + RETRY_MS
+        require_accepted(reasons, harmless=(RejectReason.ID_TAKEN,))
+        return True
+
+    def _list_held_payments(self, snapshot: ReadSnapshot) -> tuple[int, Sequence[bytes]]:
+        """Return the attester's bank, and its held payments that the stream has recorded."""
+        connection, waits = snapshot.connection, snapshot.tables.waits.c
+        since = find_upgrade_position(connection, snapshot.tables, lambda row: row.guards_pending)
+        bank = None if since is None else lookup_account_bank(snapshot, self._account)
+        if bank is None or find_role_holder(snapshot, bank, ATTESTER) != self._account:
+            return 0, []
+        query = select_pending_legs(snapshot, bank).with_only_columns(waits.digest)
+        query = query.where(waits.leg == 0, waits.state == int(PendingState.REVIEW))
+        query = query.where(waits.position.between(since, read_recorded_position(connection)))
+        return bank, connection.scalars(query.order_by(waits.position)).all()
+
+    def _select_unassessed(
+        self, snapshot: ReadSnapshot, bank: int, digests: Sequence[bytes]
+    ) -> tuple[list[BankPayment], set[bytes]]:
+        """Return the payments that this service has not attested, and the digests with a hit."""
+        if not (payments := load_pending_payments(snapshot, bank, digests)):
+            return [], set()
+        columns = snapshot.tables.controls.attestations.c
+        first_height = max(0, decode_position(payments[0].position).height - LOOKBACK_BLOCKS)
+        query = select(columns.digest_end).where(
+            columns.service == self._account,
+            columns.position >= first_block_position(first_height),
+            columns.digest_end.in_([id_suffix(digest) for digest in digests]),
+        )
+        attested = set(snapshot.connection.scalars(query))
+        payments = [payment for payment in payments if id_suffix(payment.digest) not in attested]
+        hits = find_pending_hits(snapshot, bank) if payments else {}
+        return payments, {digest for digest in hits if set(hits[digest].values()) != {"cleared"}}
+
+    def _read_recorded_findings(
+        self, snapshot: ReadSnapshot, bank: int, payments: Sequence[BankPayment]
+    ) -> dict[TxDigest, Assessment]:
+        """Return each payment's score at its position, and whether a rule would have held it there.
+
+        The attempt itself has since changed the history, for example by ending a dormancy.
+        """
+        rule_set = self._monitor.active.get(bank)
+        alerting = (
+            [rule.name for rule in rule_set.rules if rule.action != "hold"] if rule_set else []
+        )
+        positions = [payment.position for payment in payments]
+        holds_query = select(ALERTS.c.position).where(
+            ALERTS.c.source == AlertSource.RULE.value,
+            ALERTS.c.position.in_(positions),
+            ALERTS.c.side == AlertSide.OUTGOING.value,
+            ALERTS.c.title.not_in(alerting),
+        )
+        held = set(snapshot.connection.scalars(holds_query))
+        query = select(NOTICES.c.position, NOTICES.c.score).where(NOTICES.c.position.in_(positions))
+        scores = {row.position: row.score for row in snapshot.connection.execute(query)}
+        return {
+            TxDigest(item.digest): Assessment(
+                scores.get(item.position), None, item.position in held
+            )
+            for item in payments
+        }

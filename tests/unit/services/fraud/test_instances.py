@@ -1,0 +1,145 @@
+"""Instances of the fraud service share their rules, models and work through the database."""
+
+import asyncio
+import shutil
+from dataclasses import replace
+
+import pytest
+from sqlalchemy import func, select
+
+from tallystick.network.proofs.governance_records import ScoreRule
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.genesis import genesis_hash
+from tallystick.network.wire.transactions.codec import TRANSACTION
+from tallystick.network.wire.transactions.controls import Assessment
+from tallystick.services.books.database.store.fraud_tables import IN_FLIGHT
+from tallystick.services.db.connections import open_database
+from tallystick.services.db.leases import Lease, LeaseLost
+from tallystick.services.fraud.config import MonitoredBank
+from tallystick.services.fraud.model_approval import LOG_FILE
+from tallystick.services.fraud.models.model_store import load_model
+from tallystick.services.fraud.monitoring.monitor import start_monitor
+from tallystick.services.fraud.monitoring.rule_store import RuleStore
+from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, encode_state
+from tallystick.services.fraud.replay import replay_scores
+from tallystick.services.fraud.shared_files import LogConflict, SharedFiles, read_file
+from tests.books.ledgers import ALDER, make_test_genesis
+from tests.unit.services.fraud.bank import HIGH_SCORE, fraud_harness
+from tests.unit.services.fraud.model_approvers import ModelApprovers, bank
+from tests.unit.services.fraud.rule_files import build_rule_file, parse_text
+from tests.unit.services.fraud.trained_models import strict_model
+
+__all__ = ["bank"]  # fixtures
+
+
+class Host(ModelApprovers):
+    """A machine with its own directories."""
+
+    def __init__(self, folder, database):
+        super().__init__(folder)
+        monitoring = (MonitoredBank(ALDER, self.config.people),)
+        self.config = replace(self.config, rules=folder / "rules", monitoring=monitoring)
+        self.files = SharedFiles(self.config, database)
+        self.store = RuleStore(self.config.rules, monitoring[0], {})
+
+    def activate_rules(self) -> str:
+        text = build_rule_file("amount > 1", bank=ALDER).encode()
+        version = self.store.propose(text, "draft", "anna", self.keys["anna"])
+        self.store.activate(version, "ben", self.keys["ben"])
+        return version
+
+    async def load_active_version(self) -> str:
+        await self.files.refresh()
+        monitor = start_monitor(self.config, make_test_genesis(), None, self.files.open)
+        return monitor.active[ALDER].version
+
+
+@pytest.fixture
+def hosts(bank, tmp_path):
+    return [Host(tmp_path / name, bank.books.database) for name in ("first", "second")]
+
+
+async def test_rules_and_models_reach_a_host_without_directories(hosts, tmp_path):
+    first, second = hosts
+    version, model = first.activate_rules(), first.register_model("card")
+    assert await first.load_active_version() == await second.load_active_version() == version
+    assert load_model(second.config.models, model, second.files.open).digest.hex() == model
+    assert not (tmp_path / "second").exists()
+
+    second.files.update_directories()
+    newer_version = second.activate_rules()
+    assert await second.load_active_version() == await first.load_active_version() == newer_version
+    first.files.update_directories()
+    assert first.store.load(first.store.read_state().active).version == newer_version
+
+
+async def test_diverging_or_forged_log_is_reported_and_not_imported(hosts):
+    first, second = hosts
+    version = first.activate_rules()
+    await first.files.refresh()
+    second.activate_rules()
+    with pytest.raises(OperationalError, match="Move the directory away"):
+        await second.load_active_version()
+    assert isinstance(second.files.errors[second.store.folder], LogConflict)
+    log = first.store.folder / LOG_FILE
+    log.write_bytes(log.read_bytes() * 2)
+    with pytest.raises(OperationalError, match="no valid signature"):
+        await first.load_active_version()
+    shutil.rmtree(second.config.rules)
+    assert await second.load_active_version() == version
+
+
+async def test_standby_follows_recorded_results_and_continues_them(bank):
+    active = bank.stream
+    await bank.start()
+    standby, ledger = bank.stream, bank.fake_ledger
+    standby.is_recording = False
+    await active._run_step()
+    ledger.seal(ledger.make_transfer(bank.alice, bank.bob, 1))
+    await bank.index_new_blocks()
+    assert await standby._run_step()
+    assert (standby.scorer.dump(), standby.progress.payments) == (active.scorer.dump(), 0)
+    await standby.save_snapshot()
+    snapshot = await bank.books.database.read(read_file, SNAPSHOT_FILE)
+    assert snapshot == encode_state(genesis_hash(ledger.genesis), active.scorer)
+
+    await standby.take_over(lambda _: None)
+    await standby._run_step()
+    report = await replay_scores(bank.books, lambda _: strict_model())
+    assert (standby.progress.payments, report.payments, report.differ) == (1, 15, ())
+
+
+async def test_successor_counts_payments_in_flight_and_predecessor_is_fenced(server):
+    database = open_database(server.create_database())
+    text = build_rule_file("sent_24h > 150", fields='asset = "USD"\naction = "hold"', bank=ALDER)
+
+    async def start_instance():
+        await bank.start()
+        bank.answers._monitor.active = {ALDER: parse_text(text)}
+        lease = Lease(database, "fraud", 0.001)
+        while not await database.write(lease._claim):
+            await asyncio.sleep(0.01)
+        await bank.stream.take_over(lease.check_held)
+        await bank.catch_up()
+        return bank.answers
+
+    async def is_held(handler, payment):
+        (raw,) = await handler.score_payments([payment], ledger.now_ms, assess=True, budget_s=60)
+        return Assessment.from_value(TRANSACTION.decode(raw).value).monitoring_hold
+
+    try:
+        async with fraud_harness(database, ScoreRule(HIGH_SCORE)) as bank:
+            ledger = bank.fake_ledger
+            payments = [ledger.make_transfer(bank.alice, bank.bob, 100_00) for _ in range(2)]
+            first = await start_instance()
+            assert await is_held(first, payments[0]) is False
+            second = await start_instance()
+            with pytest.raises(LeaseLost):
+                await is_held(first, payments[1])
+            assert await is_held(second, payments[1]) is True
+            ledger.seal(*payments)
+            await bank.catch_up()
+            count = select(func.count()).select_from(IN_FLIGHT)
+            assert await database.read(lambda connection: connection.scalar(count)) == 0
+    finally:
+        await database.close()
