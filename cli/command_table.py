@@ -240,6 +240,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
                 "know": Entry("iso.interbank:trust_gateway", is_hidden=True),
                 "prove": Entry("iso.interbank:prove_message"),
                 "send": Entry("iso.gateway:send_messages"),
+                "fetch": Entry("iso.gateway:fetch_messages"),
                 "install": Entry("systemd.commands:install_hub"),
                 "report": Entry("iso.report:report"),
             },

@@ -33,7 +33,7 @@ _SIGNER_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN})
 _SERVICE_SCOPES: Final = {
     GATEWAY_TOKEN: _SIGNER_SCOPES,
     FRAUD_TOKEN: _SIGNER_SCOPES,
-    HUB_TOKEN: frozenset({Scope.GATEWAY}),  # with read:own, the hub would see screening results
+    HUB_TOKEN: frozenset({Scope.GATEWAY, Scope.OUTBOX}),  # read:own would show screening results
     PAYEES_TOKEN: _SIGNER_SCOPES | {Scope.GATEWAY},  # a change of the directory needs all three
 }
 _RESERVED: Final = (OPERATOR, PROMETHEUS, BOOKS, JOINT_GOVERNOR_NAME, *DELEGATED_ROLES)

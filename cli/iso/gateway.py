@@ -1,6 +1,4 @@
-"""The `tallystick iso run` and `tallystick iso send` commands, which run the ISO 20022 gateway and
-submit messages to it.
-"""
+"""The commands that run the ISO 20022 gateway, submit messages to it and fetch its outbox."""
 
 from pathlib import Path
 from typing import Annotated, Final
@@ -64,3 +62,21 @@ def send_messages(
         raise typer.Exit(EXIT_REJECTED)
     if "PDNG" in response.statuses:
         raise typer.Exit(EXIT_PENDING)
+
+
+def fetch_messages(
+    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="Where to write the messages.")],
+    config: Config,
+    token: Annotated[Path, typer.Option(help="A file with a token that has the scope outbox.")],
+    wait: Annotated[int, typer.Option(min=0, max=30, help="Seconds to wait for a message.")] = 0,
+    as_json: Json = False,
+) -> None:
+    """Move the messages in the running gateway's outbox to FOLDER, and print their paths. They are
+    acknowledged, so the payment hub will not get them.
+    """
+    BOOKS.require()
+    from tallystick.services.iso.config import load_config
+    from tallystick.services.iso.http_client import download_outbox
+
+    files = [str(file) for file in download_outbox(load_config(config), token, folder, wait)]
+    print_result(as_json, {"files": files}, "\n".join(files) or "the outbox is empty")

@@ -52,6 +52,7 @@ def render_issuer_tables(
     scopes = BANK_SCOPES if bank else SUPERVISOR_SCOPES
     if is_own:
         text = _render_table(descriptor.name, key_url, bank=None, scopes=Scope)
+        scopes |= {Scope.OUTBOX} if bank else set()
     else:
         key_scopes = scopes | {Scope.READ_BLOCKS} if is_fallback else scopes
         text = _render_table(descriptor.name, key_url, bank, key_scopes)

@@ -105,12 +105,13 @@ class LocalGateway:
             "entries": "bank" if self.passes else "none",
         }
         self.config.write_text(format_toml(settings))
-        asyncio.run(self._initialize_store())
+        asyncio.run(self.initialize_store(self.books))
 
-    async def _initialize_store(self) -> None:
-        config = load_config(self.books)
-        vault = open_vault(config, self.books)
-        database = open_books(config, self.books)
+    async def initialize_store(self, books: Path) -> None:
+        """Create the store that a books.toml names, with the banks in its payee directory."""
+        config = load_config(books)
+        vault = open_vault(config, books)
+        database = open_books(config, books)
         genesis = NetworkFile.load(self.network.folder).genesis
         terms = Terms.of(genesis)
         bank_ids = self.network.bank_ids

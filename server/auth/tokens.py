@@ -66,6 +66,8 @@ class Scope(StrEnum):
     """Send messages to the bank's ISO 20022 gateway, which pays with the bank's own key."""
     COMPLIANCE = "compliance"
     """Record dispositions for the fraud alerts that the token can read."""
+    OUTBOX = "outbox"
+    """Fetch and acknowledge the messages that the bank's gateway has for its payment hub."""
 
 
 BANK_SCOPES: Final = frozenset({Scope.SUBMIT, Scope.READ_OWN, Scope.GATEWAY, Scope.COMPLIANCE})

@@ -7,6 +7,7 @@ read. Gateways of other banks deliver messages on a separate route, and are auth
 signed envelopes (`delivery.receiver`).
 """
 
+import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
@@ -39,9 +40,13 @@ from tallystick.server.http.openapi import (
     build_openapi_document,
     encode_document,
 )
+from tallystick.server.http.readiness import READINESS_QUERY, build_readiness_response, run_check
 from tallystick.server.http.route import Handler, Route, RouteTable
 from tallystick.server.http.version import installed_version
 from tallystick.services.db.connections import Database
+from tallystick.services.db.leases import read_clock_ms
+from tallystick.services.iso import outbox_api
+from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.peer_client import PATH
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.intake.file_intake import Intake
@@ -50,11 +55,12 @@ from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.worker import GatewayWorker
+from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.secret_file import read_secret_text
 
 XML: Final = "application/xml"
-POLL_INTERVAL_S: Final = 2.0
+POLL_INTERVAL_S: Final = 1.0
 """Interval at which a waiting request polls for its payment's outcome if it is not notified."""
 FIRST_POLL_S: Final = 5.0
 """Delay before the first poll for a new message, which rarely ends before its request waits."""
@@ -72,7 +78,7 @@ API_DESCRIPTION: Final = ApiDescription(
     "Tallystick ISO 20022 gateway",
     "Receives a bank's ISO 20022 messages, pays them on the ledger and answers them.",
     MappingProxyType({"uetr": "^[0-9a-fA-F-]{36}$"}),
-    MappingProxyType({}),
+    MappingProxyType(outbox_api.QUERY_PATTERNS | {"scope": "^instance$"}),
 )
 
 
@@ -88,6 +94,8 @@ class GatewayApiDependencies:
     worker: GatewayWorker
     watch: GatewayMetrics
     registry: CollectorRegistry
+    outbox: Outbox
+    vault: Vault
     answer_s: float
     token_file: Path | None = None
     """The gateway's own token. Its subject may use the gateway without the scope `gateway`."""
@@ -101,7 +109,7 @@ FORWARDED_HANDLER: web.AppKey[Handler] = web.AppKey("forwarded_handler")
 
 def list_routes() -> tuple[Route, ...]:
     """Return all of the gateway's routes."""
-    return (*ROUTES, *common_routes.LIVENESS, *common_routes.DESCRIPTION)
+    return (*outbox_api.ROUTES, *ROUTES, *common_routes.LIVENESS, *common_routes.DESCRIPTION)
 
 
 def make_iso_app(
@@ -118,6 +126,8 @@ def make_iso_app(
     app = make_application(replace(middleware, access_control=access_control), routes)
     app[FORWARDED_HANDLER] = forwarded_handler
     app[GATEWAY_PARTS] = parts
+    app[outbox_api.OUTBOX] = parts.outbox
+    app[outbox_api.BANK] = parts.bank
     app[OPENAPI] = encode_document(
         build_openapi_document(routes, installed_version(), API_DESCRIPTION)
     )
@@ -162,7 +172,7 @@ async def _submit_messages(request: web.Request) -> web.Response:
     if result.rejection is not None:
         refusal = await parts.answers.reject_file(result.rejection, "request", in_folder=False)
         return web.Response(status=422, body=refusal, content_type=XML)
-    parts.worker.wake()
+    parts.worker.wake(result.numbers)
     deadline_s = time.monotonic() + parts.answer_s
     if not result.repeated:  # the worker passes the responses on, so the store need not be read
         timeout_s = min(FIRST_POLL_S, parts.answer_s)
@@ -252,19 +262,8 @@ def _xml_response(messages: Sequence[bytes]) -> web.Response:
 
 def _authorize_caller(request: web.Request) -> GatewayApiDependencies:
     """Return the handlers' dependencies, after checking that the caller may act for this bank."""
-    parts, principal = request.app[GATEWAY_PARTS], request[PRINCIPAL]
-    if principal.participant != parts.bank:
-        raise Refused(
-            RejectReason.FORBIDDEN,
-            "This gateway belongs to another bank. Use your own bank's gateway.",
-        )
-    if principal.accounts:
-        raise Refused(
-            RejectReason.FORBIDDEN,
-            "A token that is restricted to accounts cannot use the gateway, which acts for "
-            "the whole bank.",
-        )
-    return parts
+    outbox_api.require_own_bank(request)
+    return request.app[GATEWAY_PARTS]
 
 
 @ROUTES.add("iso_passed", f"POST {PATH}", None, media_types=("application/octet-stream",))
@@ -273,13 +272,36 @@ async def _receive_from_gateway(request: web.Request) -> web.StreamResponse:
     return await request.app[FORWARDED_HANDLER](request)
 
 
-@ROUTES.add("readyz", "GET /readyz", None)
+@ROUTES.add("readyz", "GET /readyz", None, query=READINESS_QUERY)
 async def _get_readyz(request: web.Request) -> web.Response:
     """Readiness check. Returns 200 while messages are being processed, otherwise 503."""
     parts = request.app[GATEWAY_PARTS]
-    problem = parts.worker.blocking_error or parts.inbox.problem
-    document = {"ready": not problem, "missing": [problem] if problem else []}
-    return web.json_response(document, status=503 if problem else 200)
+    worker = parts.worker
+    database_causes, key_causes = await asyncio.gather(
+        run_check(parts.database.write(read_clock_ms)),
+        run_check(
+            asyncio.to_thread(parts.vault.keys.read, read_clock_ms),
+            "the key database is unavailable",
+        ),
+    )
+    instance_causes = {
+        "the signing key is unavailable": worker.signer_error,
+        "an output folder cannot be written": parts.outbox.has_folder_error,
+    }
+    # With these, the instance can still store messages and serve the outbox.
+    other_causes = {
+        "no node responds": worker.is_cut_off,
+        "the nodes reject the token or key; see the log": worker.credential_error,
+        "the outbox is full": parts.intake.is_paused,
+        "a file in the input folder cannot be processed; see the log": parts.inbox.problem,
+    }
+    causes = (
+        database_causes + key_causes + [text for text, is_set in instance_causes.items() if is_set]
+    )
+    shared_causes = [text for text, is_set in other_causes.items() if is_set]
+    if worker.blocking_error and not (causes or shared_causes):
+        shared_causes.append("messages cannot be processed; see the log")
+    return build_readiness_response(request, causes, shared_causes)
 
 
 @ROUTES.add(

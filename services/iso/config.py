@@ -61,8 +61,8 @@ class IsoConfig:
     used.
     """
     folder: Path = Path("messages")
-    """The message folder. Files are read from its subfolder `in`. Responses are written to `out`,
-    messages of incoming payments to `received`, and entry notifications to `booked`.
+    """This instance's message folder. Files are read from its subfolder `in`. Responses are written
+    to `out`, messages of incoming payments to `received`, and entry notifications to `booked`.
     """
     entries: Literal["bank", "account", "none"] = "bank"
     """Which booked entries get a camt.054: those in any account of the bank, those in the account
@@ -124,6 +124,10 @@ class IsoConfig:
     """The limits of each debtor in one currency. The gateway enforces them, and the ledger does
     not.
     """
+    deliver_to: Literal["folder", "https"] = "folder"
+    """Whether the gateway writes its output to `folder`, or the payment hub fetches it from
+    `/v1/iso20022/outbox`.
+    """
 
     @property
     def limits(self) -> LimitTable:
@@ -178,6 +182,8 @@ def _find_config_errors(config: IsoConfig) -> list[str]:
     errors += [f"{setting}: {message}" for setting, message in config.limits.errors]
     if not config.may_wait and any(limit.action == "hold" for limit in config.customer_limit):
         errors.append('a customer_limit with action = "hold" requires may_wait = true')
+    if config.deliver_to == "https" and not config.listen:
+        errors.append('deliver_to = "https" requires a `listen` address')
     if config.listen:
         errors += find_address_errors("listen", config.listen)
     return errors

@@ -1,12 +1,13 @@
 """Prometheus metrics of the gateway: responses by status, rejected files and pending messages."""
 
 from collections.abc import Callable
+from contextlib import suppress
 
 from prometheus_client import CollectorRegistry, Counter, Gauge
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.db.connections import Database
-from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store import message_store, outbox_store
 
 
 class GatewayMetrics:
@@ -36,6 +37,16 @@ class GatewayMetrics:
             "Age of the oldest message that has no final response yet.",
             registry=registry,
         )
+        self._outbox = Gauge(
+            "tallystick_iso_outbox_messages",
+            "Messages that the payment hub has not acknowledged.",
+            registry=registry,
+        )
+        self._outbox_oldest_s = Gauge(
+            "tallystick_iso_outbox_oldest_seconds",
+            "Age of the oldest message that the payment hub has not acknowledged.",
+            registry=registry,
+        )
         for status in ("ACSC", "RJCT", "PDNG"):
             self.responses.labels(status)
 
@@ -43,9 +54,12 @@ class GatewayMetrics:
         """Refresh the gauges of pending messages, keeping their values if the database is
         unavailable.
         """
-        try:
-            count, since_ms = await self._database.read(message_store.read_backlog)
-        except OperationalError:
-            return
-        self._waiting.set(count)
-        self._oldest_s.set(0 if since_ms is None else (self._now_ms() - since_ms) / 1_000)
+        backlogs = (
+            (message_store.read_backlog, self._waiting, self._oldest_s),
+            (outbox_store.read_backlog, self._outbox, self._outbox_oldest_s),
+        )
+        with suppress(OperationalError):
+            for read_backlog, size, age_s in backlogs:
+                count, since_ms = await self._database.read(read_backlog)
+                size.set(count)
+                age_s.set(0 if since_ms is None else (self._now_ms() - since_ms) / 1_000)

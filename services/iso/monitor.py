@@ -1,6 +1,4 @@
-"""Periodic tasks of a running gateway: renews its exclusive lease on the database, and checks that
-its access token and signing key still work.
-"""
+"""Periodic checks of a running gateway: its store, its outbox, the nodes, its token and its key."""
 
 import asyncio
 from collections.abc import Callable
@@ -9,19 +7,22 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
+from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.db.connections import Database
-from tallystick.services.iso.identity import find_credential_error
-from tallystick.services.iso.store import store_ownership
+from tallystick.services.iso.identity import LOOKUP_S, find_credential_error
+from tallystick.services.iso.intake.file_intake import ABANDONED_MS, Intake
+from tallystick.services.iso.store import message_store, outbox_store, store_ownership
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import find_signer_problem
 
 CHECK_INTERVAL_S: Final = 5.0
-"""The pause between two checks. Together with a slow check, it must stay below
-`store_ownership.LEASE_MS`.
-"""
+"""The pause between two checks."""
+UNACKNOWLEDGED_MAX: Final = 1_000_000
+"""Number of responses in the outbox above which no further message is accepted."""
 START_CHECK_S: Final = 2.0
 """The longest time by which the first check delays the start."""
 
@@ -30,17 +31,17 @@ log = structlog.get_logger("iso")
 
 @dataclass(frozen=True, slots=True)
 class Monitor:
-    """Background task that renews the gateway's lease and checks its credentials."""
+    """Background task that checks the gateway's store and credentials."""
 
     database: Database
     wallet: Wallet
     worker: GatewayWorker
-    holder: bytes
+    intake: Intake
     now_ms: Callable[[], int]
 
     async def run(self) -> None:
         """Run the checks periodically until cancelled."""
-        signer_checks = asyncio.create_task(self._watch_signer())  # must not delay the lease
+        signer_checks = asyncio.create_task(self._watch_signer())
         try:
             while True:
                 await self.check()
@@ -69,26 +70,40 @@ class Monitor:
         self.worker.signer_error = error
 
     async def check(self) -> None:
-        """Renew the lease, and report a refused token or key in the log and in `/readyz`.
+        """Check the store, and report a refused token or key in the log and in `/readyz`.
 
         Raises:
-            OperationalError: Another gateway has taken over the store.
+            OperationalError: Another instance has bound the store to a different account.
         """
-        try:
-            holds_lease = await self.database.write(
-                store_ownership.renew, self.holder, self.now_ms()
-            )
-        except OperationalError:  # the worker reports an unavailable store
-            holds_lease = True
-        if not holds_lease:
+        has_same_account = True
+        with suppress(OperationalError):  # the worker reports an unavailable store
+            has_same_account, is_full = await self.database.write(self._check_store)
+            if is_full and not self.intake.is_paused:
+                log.error("the outbox is full; no message is accepted until the hub fetches it")
+            self.intake.is_paused = is_full
+        if not has_same_account:
             raise OperationalError(
-                "another gateway has taken over the store (this gateway's database); run only "
-                "one gateway per store"
+                "another gateway instance pays from a different account; give all instances the "
+                "same `account` and `keystore`"
             )
         await self._check_credentials()
 
+    def _check_store(self, connection: Connection) -> tuple[bool, bool]:
+        """Delete abandoned files. Return whether the account is ours, and the outbox is full."""
+        message_store.drop_abandoned_files(connection, self.now_ms() - ABANDONED_MS)
+        owner = store_ownership.owner(connection)
+        is_full = outbox_store.has_more_entries_than(connection, UNACKNOWLEDGED_MAX, "out")
+        return owner is None or owner.account == self.wallet.account, is_full
+
+    async def _does_any_node_respond(self) -> bool:
+        with suppress(WalletError, TimeoutError):
+            async with asyncio.timeout(LOOKUP_S):
+                return any(node.status for node in await self.wallet.status())
+        return False
+
     async def _check_credentials(self) -> None:
         error = await find_credential_error(self.wallet)
+        self.worker.is_cut_off = error is None and not await self._does_any_node_respond()
         if error is None or error == self.worker.credential_error:
             return
         self.worker.credential_error = error

@@ -2,17 +2,11 @@
 server.
 """
 
-import asyncio
 import ctypes
-import fcntl
-import os
-import socket
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
-from hashlib import sha256
 from pathlib import Path
 from typing import Final
 from zoneinfo import ZoneInfo
@@ -36,7 +30,7 @@ from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Supervisor, run_service, tune_garbage_collector
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.app.credentials import load_credentials
-from tallystick.services.books.config import BooksConfig, database_url
+from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard import record_or_check_shard
@@ -45,20 +39,21 @@ from tallystick.services.books.database.store.migration_runner import check_migr
 from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.db.connections import (
     Database,
-    open_database,
+    SqliteDatabase,
     write_when_reachable,
 )
+from tallystick.services.db.leases import Lease
 from tallystick.services.iso.api import ERROR_STYLE, GatewayApiDependencies, make_iso_app
 from tallystick.services.iso.config import IsoConfig
-from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.delivery.composition import GatewayFiles, open_interbank
 from tallystick.services.iso.delivery.handovers import TimeLimitedSender
-from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
-from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.delivery.inbound_delivery import POLL_INTERVAL_S
+from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.responses import GatewayResponses
-from tallystick.services.iso.identity import open_configured_signer, resolve_identity
+from tallystick.services.iso.identity import open_configured_signer
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
 from tallystick.services.iso.inquiries.responder import InquiryHandler
+from tallystick.services.iso.instance import RunningGateway, bind_store, open_store
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
@@ -80,53 +75,29 @@ from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.reports.account_reports import Reporter
+from tallystick.services.iso.reports.legacy_output import take_over_output
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
-from tallystick.services.iso.reports.outbox import FolderOutbox
+from tallystick.services.iso.reports.outbox import NotificationOutbox
 from tallystick.services.iso.screening.screener import MessageScreening, start_screening
-from tallystick.services.iso.store import store_ownership
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.iso.token_file import TokenFile
-from tallystick.services.iso.worker import GatewayWorker, WorkerDependencies
+from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.payee_directory import find_accounts
-from tallystick.services.personal_data.vault import Vault, open_vault
+from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.network_file import NetworkFile
 
-LOCK_FILE: Final = ".hub.lock"
-"""The lock file that keeps a second gateway from using the same folder."""
-
 REQUESTS_PER_S: Final = 500
 """The request rate limit per principal."""
-CACHE_KB: Final = 2 * 1024
-"""Size of SQLite's page cache. Messages are written once and in order, so a larger cache would only
-keep finished messages in memory.
-"""
 GC_THRESHOLDS: Final = (10_000, 2, 2)
 """Garbage collector thresholds. Requests and queries leave reference cycles behind, which would
 accumulate under a node's higher thresholds.
 """
 _M_ARENA_MAX: Final = -8
 """The glibc `mallopt` option that limits the number of heaps (arenas)."""
-
-
-@dataclass(frozen=True, slots=True)
-class RunningGateway:
-    """The long-running components of a gateway."""
-
-    worker: GatewayWorker
-    inbox: Inbox
-    delivery: InboundDelivery | None
-    notifier: Notifier | None
-    server: ApiServer
-    monitor: Monitor
-    rules: NetworkRules
-    pending: PendingWatch
-    lost_messages: LostMessages | None
-    indexer: MessageIndexer
-    returns: OrderedReturns
 
 
 def run_gateway(config: IsoConfig, source: Path, on_ready: Callable[[str], None]) -> int:
@@ -163,32 +134,7 @@ async def _serve(config: IsoConfig, source: Path, on_ready: Callable[[str], None
             address = str(HostPort(listen.host, port))
         tune_garbage_collector(GC_THRESHOLDS)
         on_ready(address)
-        components = (
-            gateway.worker,
-            gateway.inbox,
-            gateway.delivery,
-            gateway.notifier,
-            gateway.monitor,
-            gateway.rules,
-            gateway.pending,
-            gateway.lost_messages,
-            gateway.indexer,
-            gateway.returns,
-        )
-        tasks = [
-            asyncio.create_task(component.run())
-            for component in components
-            if component is not None
-        ]
-        try:
-            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        finally:
-            await gateway.server.stop()  # first, because running requests depend on the tasks
-            for task in tasks:
-                task.cancel()
-            for result in await asyncio.gather(*tasks, return_exceptions=True):
-                if isinstance(result, Exception):
-                    raise result
+        await gateway.run()
 
 
 @asynccontextmanager
@@ -198,7 +144,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
     """
     settings = load_books(config.books)
     async with AsyncExitStack() as stack:
-        vault, database = _open_store(stack, config, settings)
+        vault, database = open_store(stack, config, settings)
         wallet = await stack.enter_async_context(_open_wallet(config, settings))
         genesis = wallet.network.genesis
         await check_migration_allowed(database, settings.migrate_at_start)
@@ -207,56 +153,79 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         writer = _build_responding_bank(config)
         zone = load_time_zone(settings.time_zone)
         _check_periods(config, wallet)
-        bank, holder = await stack.enter_async_context(_hold_lease(config, database, wallet))
+        bank = await bind_store(config, database, wallet)
         await database.write_durably(record_or_check_shard, genesis, settings.banks)
         await books.run_query_on_any_schema(lambda snapshot: check_bank_on_shard(snapshot, bank))
-        screening = await start_screening(database, vault, bank, config.hold_back_hits)
-        interbank = None
-        if config.hand_over:
-            files = GatewayFiles(config.card, config.card_keys, config.folder / "received")
-            directory = partial(_read_payee_accounts, vault, bank)
-            interbank = await stack.enter_async_context(
-                open_interbank(files, settings, books, vault, writer, directory, screening)
-            )
-        registry = CollectorRegistry()
-        ProcessMetrics(registry)
-        metrics = GatewayMetrics(registry, database, unix_ms)
-        out_folder = AtomicFolder(config.folder / "out")
-        pain_002 = config.order_status == "pain.002"
-        responses = GatewayResponses(
-            database, vault, writer, out_folder, metrics, unix_ms, pain_002
-        )
+        await take_over_output(database, config.folder, unix_ms())
         stored_messages = StoredMessages(vault, bank, wallet.account, config.bic)
         reporter = Reporter(books, bank, writer, zone, stored_messages)
-        sender = None if interbank is None else interbank.sender
-        inquiries = _build_inquiry_handler(
-            config, wallet, vault, reporter, responses, sender, screening
+        yield await _assemble_gateway(stack, config, source, settings, wallet, vault, reporter)
+
+
+async def _assemble_gateway(
+    stack: AsyncExitStack,
+    config: IsoConfig,
+    source: Path,
+    settings: BooksConfig,
+    wallet: Wallet,
+    vault: Vault,
+    reporter: Reporter,
+) -> RunningGateway:
+    books, bank, writer, database = (
+        reporter.books,
+        reporter.bank,
+        reporter.by,
+        reporter.books.database,
+    )
+    outbox = Outbox(database, unix_ms, config.folder if config.deliver_to == "folder" else None)
+    screening = await start_screening(database, vault, bank, config.hold_back_hits)
+    interbank = None
+    if config.hand_over:
+        files = GatewayFiles(config.card, config.card_keys)
+        directory = partial(_read_payee_accounts, vault, bank)
+        interbank = await stack.enter_async_context(
+            open_interbank(files, settings, books, vault, writer, directory, outbox, screening)
         )
-        worker = _build_worker(config, database, vault, responses, inquiries)
-        intake = _build_intake(database, vault, zone, inquiries)
-        await intake.begin()
-        await responses.begin()
-        inbox = Inbox(config.folder / "in", intake, responses, worker.wake)
-        components = bank, database, intake, inbox, responses, worker, metrics, registry
-        api_parts = GatewayApiDependencies(
-            *components, config.answer_s, config.token, inquiries.build_status_report
-        )
-        interbank_handler = (
-            _reject_interbank_request if interbank is None else interbank.receiver.handle
-        )
-        yield RunningGateway(
-            worker,
-            inbox,
-            None if interbank is None else interbank.delivery,
-            await _start_notifier(config, reporter, wallet.account),
-            _build_server(settings, config, source, api_parts, genesis, interbank_handler),
-            Monitor(database, wallet, worker, holder, unix_ms),
-            inquiries.ledger.rules,
-            PendingWatch(books, wallet.account, worker.wake, unix_ms),
-            None if interbank is None else interbank.lost_messages,
-            MessageIndexer(database, vault),
-            OrderedReturns(reporter, vault, intake, worker.wake, unix_ms),
-        )
+        if _is_shared(database):  # another instance may receive the next message
+            interbank.delivery.idle_poll_s = POLL_INTERVAL_S
+    registry = CollectorRegistry()
+    ProcessMetrics(registry)
+    metrics = GatewayMetrics(registry, database, unix_ms)
+    pain_002 = config.order_status == "pain.002"
+    responses = GatewayResponses(database, vault, writer, outbox, metrics, unix_ms, pain_002)
+    sender = None if interbank is None else interbank.sender
+    inquiries = _build_inquiry_handler(
+        config, wallet, vault, reporter, responses, sender, screening
+    )
+    worker = _build_worker(config, database, vault, responses, inquiries)
+    intake = _build_intake(database, vault, reporter.zone, inquiries)
+    await intake.begin()
+    inbox = Inbox(config.folder / "in", intake, responses, worker.wake)
+    components = bank, database, intake, inbox, responses, worker, metrics, registry, outbox, vault
+    api_parts = GatewayApiDependencies(
+        *components, config.answer_s, config.token, inquiries.build_status_report
+    )
+    handler = _reject_interbank_request if interbank is None else interbank.receiver.handle
+    return RunningGateway(
+        worker,
+        inbox,
+        None if interbank is None else interbank.delivery,
+        await _start_notifier(config, reporter, wallet.account, outbox),
+        _build_server(settings, config, source, api_parts, books.genesis, handler),
+        Monitor(database, wallet, worker, intake, unix_ms),
+        inquiries.ledger.rules,
+        PendingWatch(books, wallet.account, worker.wake, unix_ms),
+        None if interbank is None else interbank.lost_messages,
+        MessageIndexer(database, vault),
+        OrderedReturns(reporter, vault, intake, worker.wake, unix_ms),
+        outbox,
+        Lease(database, "iso") if _is_shared(database) else None,
+    )
+
+
+def _is_shared(database: Database) -> bool:
+    """Return whether other instances may use the same store."""
+    return not isinstance(database, SqliteDatabase)
 
 
 def _build_inquiry_handler(
@@ -292,7 +261,10 @@ def _build_worker(
 ) -> GatewayWorker:
     ledger, paying = inquiries.ledger, inquiries.finder.processor
     attempts = PaymentAttempts(ledger.before, ledger.refusals, database, vault)
-    parts = WorkerDependencies(database, vault, paying, attempts, responses, inquiries, unix_ms)
+    shared_account = ledger.wallet.account if _is_shared(database) else None
+    parts = WorkerDependencies(
+        database, vault, paying, attempts, responses, inquiries, unix_ms, shared_account
+    )
     return GatewayWorker(parts, config.open_after_s * 1_000)
 
 
@@ -301,21 +273,10 @@ def _build_intake(
 ) -> Intake:
     find_reused_msg_id = inquiries.ledger.claims.find_reused_msg_id
     should_accept_early = inquiries.finder.processor.should_accept_early
-    return Intake(database, vault, unix_ms, zone, find_reused_msg_id, should_accept_early)
-
-
-def _open_store(
-    stack: AsyncExitStack, config: IsoConfig, settings: BooksConfig
-) -> tuple[Vault, Database]:
-    """Lock the folder and open the bank's store. `stack` closes them."""
-    stack.enter_context(_lock_folder(config.folder))
-    vault = open_vault(settings, config.books)
-    stack.callback(vault.close)
-    # Never use a replica: one that lags would wrongly show messages as new or unsigned.
-    url = database_url(settings, config.books.parent.resolve())
-    database = open_database(url, cache_kb=CACHE_KB)
-    stack.push_async_callback(database.close)
-    return vault, database
+    reserve_ms = CLAIM_MS if _is_shared(database) else 0
+    return Intake(
+        database, vault, unix_ms, zone, find_reused_msg_id, should_accept_early, reserve_ms
+    )
 
 
 def _build_responding_bank(config: IsoConfig) -> RespondingBank:
@@ -384,41 +345,17 @@ def _build_ledger_components(
     )
 
 
-@asynccontextmanager
-async def _hold_lease(
-    config: IsoConfig, database: Database, wallet: Wallet
-) -> AsyncIterator[tuple[int, bytes]]:
-    """Hold an exclusive lease on the gateway's database while the context is open. Yield the bank's
-    id and the id of the lease holder.
-
-    This also determines the account that the gateway pays from, and sets it on the wallet.
-    """
-    configured_account = AccountId(bytes.fromhex(config.account)) if config.account else None
-    stored_identity = await database.read(store_ownership.owner)
-    identity = await resolve_identity(wallet, configured_account, stored_identity)
-    wallet.own_account = identity.account
-    location = socket.gethostname().encode() + b"\0" + bytes(config.folder.resolve())
-    holder = sha256(location).digest()
-    banks = (participant.id for participant in wallet.banks if participant.id != identity.bank)
-    other_root_accounts = {wallet.terms.root_account(bank) for bank in banks}
-    await database.write_durably(
-        store_ownership.acquire, identity, other_root_accounts, holder, unix_ms()
-    )
-    try:
-        yield identity.bank, holder
-    finally:
-        with suppress(OperationalError):  # the lease will expire anyway
-            await database.write(store_ownership.release, holder)
-
-
-async def _start_notifier(config: IsoConfig, reporter: Reporter, account: bytes) -> Notifier | None:
+async def _start_notifier(
+    config: IsoConfig, reporter: Reporter, account: bytes, outbox: Outbox
+) -> Notifier | None:
     """Create the component that writes debit and credit notifications (camt.054), or return None if
     the configuration disables them.
     """
     if config.entries == "none":
         return None
     accounts = frozenset({account}) if config.entries == "account" else None
-    notifier = Notifier(reporter, FolderOutbox(config.folder / "booked"), accounts)
+    notifier = Notifier(reporter, NotificationOutbox(reporter.books.database, outbox), accounts)
+    outbox.register("booked", notifier.load_contents)
     with suppress(OperationalError, Refused):  # the notifier retries and logs the error
         await notifier.start()
     return notifier
@@ -465,17 +402,3 @@ def _open_wallet(config: IsoConfig, books: BooksConfig) -> Wallet:
         return Wallet(network, signer, config.account or None, TokenFile(config.token))
     except WalletError as error:
         raise OperationalError(str(error)) from None
-
-
-@contextmanager
-def _lock_folder(folder: Path) -> Iterator[None]:
-    """Lock the gateway's folder, raising `OperationalError` if another gateway holds the lock."""
-    folder.mkdir(parents=True, exist_ok=True)
-    handle = os.open(folder / LOCK_FILE, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        yield
-    except BlockingIOError:
-        raise OperationalError(f"another gateway is using {folder}; stop it first") from None
-    finally:
-        os.close(handle)

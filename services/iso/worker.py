@@ -1,20 +1,21 @@
 """Processes stored messages in batches until each has a final response.
 
-The worker reads due messages from the store and keeps no state, so another process can take over at
-any time.
+The worker keeps no state, so another process can take over at any time. With several instances, it
+claims its messages. A claim only saves work, because `message_store` and the ledger decide.
 """
 
 import asyncio
+import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 import structlog
 
-from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.app.reader import sleep_unless_stopped
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.responder import InquiryResults
@@ -28,13 +29,21 @@ from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
-from tallystick.services.iso.store.stored_messages import decrypt_messages
-from tallystick.services.personal_data.vault import CorruptRecord, Vault
+from tallystick.services.personal_data.vault import Vault
 
 BATCH_SIZE: Final = 500
 """Maximum number of messages per batch."""
-BATCHES_MAX: Final = 4
-"""Maximum number of concurrent batches. While one waits for its block, the next is signed."""
+ACTIVE_MAX: Final = 4 * BATCH_SIZE
+"""Maximum number of messages in concurrent batches. While one waits for its block, the next is
+signed.
+"""
+SLOW_BATCH_S: Final = 5.0
+"""Time after which a batch no longer counts as active, so that it cannot delay other messages."""
+IN_PROGRESS_MAX: Final = 4 * ACTIVE_MAX
+"""Maximum number of messages in memory, including those of slow batches."""
+CLAIM_MS: Final = 2_500
+"""How long a claim lasts without renewal. After that, another instance takes the message."""
+RENEW_INTERVAL_S: Final = 1.0
 PARTIAL_BATCH_WAIT_S: Final = 0.5
 """How long a batch that is not full may run alone. Messages that arrive meanwhile share the next
 batch, instead of each paying for its own requests and commits.
@@ -51,7 +60,7 @@ ERROR_RETRY_MS: Final = 60_000
 """Delay before retrying a message that caused an internal error."""
 POLL_INTERVAL_S: Final = 1.0
 """Interval at which the store is polled for due messages if the worker is not woken."""
-ERROR_PAUSE_S: Final = 2.0
+ERROR_PAUSE_S: Final = 1.0
 """Pause after an operational error, such as an unavailable database."""
 
 log = structlog.get_logger("iso")
@@ -76,6 +85,8 @@ class WorkerDependencies:
     answers: GatewayResponses
     inquiries: InquiryResponder
     now_ms: Callable[[], int]
+    shared_account: bytes | None = None
+    """The paying account, if other instances may use the same store."""
 
 
 class GatewayWorker:
@@ -87,46 +98,81 @@ class GatewayWorker:
         """
         self._parts = parts
         self._open_after_ms = open_after_ms
-        self._in_progress: dict[int, None] = {}
+        self._in_progress: dict[int, float] = {}
+        """When the batch of each message began."""
+        self._reserved: list[int] = []
+        """The messages of this instance's requests, which other instances do not see yet."""
         self._wakeup = asyncio.Event()
         self._pending_reports = CallBatcher(self._report_pending_groups, BATCH_SIZE)
         self._error = ""
+        self._error_s = 0.0
+        self._is_draining = False
         self.credential_error = ""
         """Why the nodes refuse the gateway's token or key; empty if they do not."""
         self.signer_error = ""
         """Why the token or key service does not sign; empty if it does."""
+        self.is_cut_off = False
+        """Whether no node responded to the last check."""
 
     @property
     def blocking_error(self) -> str:
         """Why messages cannot be processed now; empty if they can."""
-        return self.signer_error or self.credential_error or self._error
+        is_recent = time.monotonic() - self._error_s < RECHECK_MS / 1_000
+        return self.signer_error or self.credential_error or (self._error if is_recent else "")
 
-    def wake(self) -> None:
+    def wake(self, reserved: Sequence[int] = ()) -> None:
         """Wake the worker because new messages have been stored."""
+        if self._parts.shared_account is not None:
+            self._reserved += reserved
         self._wakeup.set()
 
     async def run(self) -> None:
         """Process due messages until cancelled."""
-        batch_slots = asyncio.Semaphore(BATCHES_MAX)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._report_overdue_periodically())
+            if self._parts.shared_account is not None:
+                group.create_task(self._renew_claims_periodically())
             while True:
-                await batch_slots.acquire()
                 self._wakeup.clear()
-                rows = await self._read_due_messages()
-                if rows:
-                    self._in_progress |= dict.fromkeys(row.number for row in rows)
-                    task = group.create_task(self._process_batch(rows))
-                    task.add_done_callback(lambda _: batch_slots.release())
-                    if len(rows) < BATCH_SIZE:
-                        await asyncio.wait([task], timeout=PARTIAL_BATCH_WAIT_S)
+                if not self._has_capacity() or not (rows := await self._read_due_messages()):
+                    await sleep_unless_stopped(POLL_INTERVAL_S, self._wakeup)
                     continue
-                batch_slots.release()
-                try:
-                    async with asyncio.timeout(POLL_INTERVAL_S):
-                        await self._wakeup.wait()
-                except TimeoutError:
-                    continue
+                self._in_progress |= dict.fromkeys((row.number for row in rows), time.monotonic())
+                task = group.create_task(self._process_batch(rows))
+                if len(rows) < BATCH_SIZE:
+                    await asyncio.wait([task], timeout=PARTIAL_BATCH_WAIT_S)
+
+    def begin_draining(self) -> None:
+        """Leave all messages to the other instances, except those of this instance's requests."""
+        self._is_draining = True
+
+    async def finish_batches(self) -> None:
+        """Give the running batches time to end, so that no message waits for a claim."""
+        deadline_s = time.monotonic() + CLAIM_MS / 1_000
+        while self._parts.shared_account and self._in_progress and time.monotonic() < deadline_s:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
+    def _has_capacity(self) -> bool:
+        slow_s = time.monotonic() - SLOW_BATCH_S
+        active_count = sum(began_s > slow_s for began_s in self._in_progress.values())
+        return active_count + BATCH_SIZE <= ACTIVE_MAX and len(self._in_progress) < IN_PROGRESS_MAX
+
+    @property
+    def _is_impaired(self) -> bool:
+        return self.is_cut_off or bool(self.signer_error or self.credential_error)
+
+    async def _renew_claims_periodically(self) -> None:
+        """Renew the claims of batches that take long, unless another instance may do better."""
+        while True:
+            await asyncio.sleep(RENEW_INTERVAL_S)
+            recent_s = time.monotonic() - RENEW_INTERVAL_S / 2
+            numbers = [
+                number for number, began_s in self._in_progress.items() if began_s < recent_s
+            ]
+            if numbers and not self._is_impaired:
+                until_ms = self._parts.now_ms() + CLAIM_MS
+                with suppress(OperationalError):
+                    await self._parts.database.write(message_store.renew_claims, numbers, until_ms)
 
     async def _report_overdue_periodically(self) -> None:
         while True:
@@ -137,12 +183,11 @@ class GatewayWorker:
                 self._record_error(error)
 
     async def report_overdue(self) -> None:
-        """Publish responses that an error has delayed, and report PDNG for overdue payments.
+        """Report PDNG for overdue payments.
 
         This runs separately from the batches, so senders get a status even if processing is stuck.
         """
         parts, after = self._parts, 0
-        await parts.answers.catch_up()
         before_ms = parts.now_ms() - self._open_after_ms - RECHECK_MS
         while rows := await parts.database.read(
             message_store.read_unanswered_messages, before_ms, after
@@ -151,11 +196,24 @@ class GatewayWorker:
             after = max(row.number for row in rows)
 
     async def _read_due_messages(self) -> list[message_store.MessageRow]:
-        parts = self._parts
+        parts, now_ms, busy = self._parts, self._parts.now_ms(), list(self._in_progress)
         try:
-            return await parts.database.read(
-                message_store.read_due_messages, parts.now_ms(), BATCH_SIZE, list(self._in_progress)
+            if parts.shared_account is None:
+                return await parts.database.read(
+                    message_store.read_due_messages, now_ms, BATCH_SIZE, busy
+                )
+            reserved, self._reserved = self._reserved[:BATCH_SIZE], self._reserved[BATCH_SIZE:]
+            # An instance that cannot pay takes only what the others have left for a while.
+            due_ms, reserved = (now_ms - CLAIM_MS, []) if self._is_impaired else (now_ms, reserved)
+            claim = (
+                parts.shared_account,
+                0 if self._is_draining else due_ms,
+                now_ms + CLAIM_MS,
+                BATCH_SIZE,
+                busy,
+                reserved,
             )
+            return await parts.database.write(message_store.claim_due_messages, *claim)
         except OperationalError as error:
             self._record_error(error)
             return []
@@ -175,23 +233,26 @@ class GatewayWorker:
             else:
                 log.exception("failed to process a message", number=rows[0].number)
                 retry_ms = self._parts.now_ms() + ERROR_RETRY_MS
-                await self._parts.database.write_durably(
-                    message_store.reschedule, [rows[0].number], retry_ms
-                )
+                with suppress(OperationalError):
+                    await self._parts.database.write(
+                        message_store.reschedule, [rows[0].number], retry_ms
+                    )
         finally:
+            if not self._has_capacity():
+                self._wakeup.set()
             for row in rows:
                 self._in_progress.pop(row.number, None)
 
     def _record_error(self, error: Exception) -> None:
         if self._error != str(error):
             log.warning("message processing is blocked; will retry", why=str(error))
-        self._error = str(error)
+        self._error, self._error_s = str(error), time.monotonic()
 
     async def _dispatch_messages(self, rows: Sequence[message_store.MessageRow]) -> None:
         parts = self._parts
-        decrypted = await asyncio.to_thread(_decrypt_intact_rows, parts.vault, rows)
+        decrypted = await asyncio.to_thread(message_store.decrypt_intact_rows, parts.vault, rows)
         if corrupt := sorted({row.number for row in rows} - {row.number for row, _ in decrypted}):
-            log.error("stored messages are corrupt; restore a backup", numbers=corrupt)
+            log.error("stored messages are corrupt; resend them", numbers=corrupt)
             await parts.database.write(
                 message_store.reschedule, corrupt, parts.now_ms() + ERROR_RETRY_MS
             )
@@ -247,11 +308,10 @@ class GatewayWorker:
         await parts.answers.send_interim_replies(results.interim)
         await parts.answers.complete_without_response(results.silent)
         now_ms = parts.now_ms()
-        await parts.database.write(message_store.reschedule, results.later, now_ms + RECHECK_MS)
-        interim_numbers = {reply.row.number for reply in results.interim}
-        await parts.database.write(
-            message_store.reschedule, list(interim_numbers), now_ms + RECALL_RECHECK_MS
-        )
+        interim_numbers = list({reply.row.number for reply in results.interim})
+        for numbers, delay_ms in (results.later, RECHECK_MS), (interim_numbers, RECALL_RECHECK_MS):
+            if numbers:
+                await parts.database.write(message_store.reschedule, numbers, now_ms + delay_ms)
 
     async def _process_payments(self, payments: Mapping[int, PaymentWithRow]) -> None:
         parts = self._parts
@@ -299,7 +359,9 @@ class GatewayWorker:
         self, groups: Sequence[Sequence[message_store.MessageRow]]
     ) -> AsyncGenerator[None, None]:
         rows = list({row.number: row for group in groups for row in group}.values())
-        decrypted = await asyncio.to_thread(_decrypt_intact_rows, self._parts.vault, rows)
+        decrypted = await asyncio.to_thread(
+            message_store.decrypt_intact_rows, self._parts.vault, rows
+        )
         await self._parts.answers.send_pending_statuses(
             [
                 (row, message, OUTCOME_UNKNOWN_TEXT)
@@ -309,19 +371,6 @@ class GatewayWorker:
         )
         for _ in groups:
             yield None
-
-
-def _decrypt_intact_rows(
-    vault: Vault, rows: Sequence[message_store.MessageRow]
-) -> list[tuple[message_store.MessageRow, Message | None]]:
-    """Pair each row with its message, or None if it is erased. Corrupt rows are left out."""
-    try:
-        messages = decrypt_messages(vault, [(row.people, row.sealed) for row in rows])
-    except CorruptRecord:
-        if len(rows) == 1:
-            return []
-        return [pair for row in rows for pair in _decrypt_intact_rows(vault, [row])]
-    return list(zip(rows, messages, strict=True))
 
 
 OUTCOME_UNKNOWN_TEXT: Final = "The outcome of the payment is not known yet."

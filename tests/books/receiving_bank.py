@@ -15,8 +15,8 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, NewRole, Subject
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment, LimitSet
 from tallystick.services.books.database.time_zones import UTC
-from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
+from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
@@ -72,16 +72,23 @@ class ReceivingBank:
         rows = LimitSet("USD", 0, self.account.account, (SCREENING_ROW,), ZERO)
         self.scenario.seal("role", self.scenario.make_policy_change(ALDER, rows, roles=(role,)))
 
-    def restart(self) -> None:
+    def restart(self, uses_folders: bool = True) -> None:
         """Create the in-memory state of both services, as new processes would."""
         books, clock = self.harness.books, lambda: self.ledger.now_ms
         self.bank.screening.restart()
         self.run(self.bank.screening.screener.reload_lists())
         self.bank.restart_service()
         self.screening = self.run(start_screening(self.database, self.vault, ALDER, True))
-        folder = AtomicFolder(self.folder / "received")
+        self.outbox = Outbox(self.database, clock, self.folder if uses_folders else None)
         self.delivery = InboundDelivery(
-            books, self.vault, folder, WRITER, print, clock, self.screening, self.screening.gate
+            books,
+            self.vault,
+            self.outbox,
+            WRITER,
+            print,
+            clock,
+            self.screening,
+            self.screening.gate,
         )
         stored = StoredMessages(self.vault, ALDER, self.account.account)
         self.reporter = Reporter(books, ALDER, WRITER, UTC, stored)

@@ -16,7 +16,8 @@ from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import StatusReport
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.config import load_config
-from tallystick.services.iso.service import RunningGateway, open_gateway
+from tallystick.services.iso.instance import RunningGateway
+from tallystick.services.iso.service import open_gateway
 from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork
 from tests.unit.network.iso20022.samples import UETR, agent_xml, sample_document

@@ -2,9 +2,11 @@
 
 import asyncio
 import json
+import re
 import shutil
 import uuid
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -14,11 +16,13 @@ from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
+from tallystick.services.iso.http_client import OutboxClient, download_outbox
 from tallystick.services.iso.payment import duplicate_check
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.returns import ReturnReserver
@@ -30,8 +34,11 @@ from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.payment_requests.refunds import fetch_refund_totals
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
+from tests.books.postgres import server
 from tests.e2e.credentials import issue_bound_token
-from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
+from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway, write_token_file
+
+__all__ = ["server"]
 
 LIMITS = {"tier": 3, "one_payment": "100.00", "in_24_hours": "100000.00"}
 REVIEWER = LocalSigner.generate()
@@ -391,6 +398,62 @@ async def test_second_gateway_cannot_use_same_store(net, gateway_dir, tmp_path):
             pass
     async with run_gateway(gateway_dir, folder=tmp_path / "second"):
         pass
+
+
+async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, server, tmp_path):
+    hub = LocalGateway(LocalNetwork(net.folder), "bank-a", passes=False)
+    books = gateway_dir / "books.toml"
+    settings = re.sub(r"(?m)^(database|people_keys) .*\n", "", books.read_text())
+    urls = f'database = "{server.create_database()}"\npeople_keys = "{server.create_database()}"\n'
+    books.write_text(urls + settings)
+    await hub.initialize_store(books)
+    token = write_token_file(net, tmp_path, "--scope", "gateway", "--scope", "outbox")
+    context, uetrs = pinned_tls_context(hub.certificate), [str(uuid.uuid4()) for _ in range(3)]
+    balance_before = await fetch_payee_balance(net)
+
+    async def call(client, *arguments):
+        return await asyncio.to_thread(client.request, *arguments)
+
+    async def pay(client, uetr):
+        return await call(client, "POST", "/v1/iso20022", build_message(uetr).encode())
+
+    options = {"deliver_to": "https", "answer_s": 100}
+    async with (
+        run_gateway(gateway_dir, **options) as first,
+        run_gateway(gateway_dir, folder=tmp_path / "second", **options) as second,
+    ):
+        instances = first.gateway, second.gateway
+        ports = [await instance.server.start("127.0.0.1", 0) for instance in instances]
+        tasks = [asyncio.create_task(instance.run()) for instance in instances]
+        clients = [
+            HttpsClient("127.0.0.1", port, context, 120, token.read_text()) for port in ports
+        ]
+        try:
+            responses = await asyncio.gather(*(pay(client, uetrs[0]) for client in clients))
+            assert responses[0] == responses[1]
+            assert b"ACSC" in responses[0][1]
+            (message,) = await asyncio.to_thread(OutboxClient(clients[1]).fetch, 30)
+            assert message.document.encode() == responses[0][1]
+            bank_client = replace(clients[0], token=hub.network.token("bank-a"))
+            assert (await call(bank_client, "GET", "/v1/iso20022/outbox"))[0] == 403
+            assert (await call(clients[0], "GET", "/v1/iso20022/outbox?limit=0"))[0] == 400
+            assert (await call(clients[0], "GET", "/readyz?scope=instance"))[0] == 200
+
+            await first.take(build_message(uetrs[1]))
+            tasks[0].cancel()
+            await asyncio.wait(tasks[:1])
+            assert b"ACSC" in (await pay(clients[1], uetrs[1]))[1]
+            assert b"ACSC" in (await pay(clients[1], uetrs[2]))[1]
+            config = replace(load_config(gateway_dir / "iso.toml"), listen=f"127.0.0.1:{ports[1]}")
+            files = await asyncio.to_thread(download_outbox, config, token, tmp_path / "hub", 0)
+            assert files[0] == tmp_path / "hub" / f"{message.id}.xml"
+            assert all(uetr in file.read_text() for uetr, file in zip(uetrs, files, strict=True))
+            assert await asyncio.to_thread(OutboxClient(clients[1]).fetch) == []
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+    assert await fetch_payee_balance(net) == balance_before + 3_00
 
 
 async def test_descriptor_can_be_trusted_before_store_exists(net, gateway_dir):

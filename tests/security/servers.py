@@ -177,6 +177,7 @@ def _build_books_app(harness: BooksHarness) -> web.Application:
 def _build_gateway_app(folder: Path, harness: BooksHarness, stack: ExitStack) -> web.Application:
     """Return the gateway of Alder Bank. Its own token has expired: only the subject matters."""
     gateway = GatewayHarness(folder, open_database(f"sqlite:///{folder / 'books.sqlite'}"))
+    gateway.uses_folders = False
     harness.run(gateway.start())
     stack.callback(gateway.vault.close)
     stack.callback(lambda: harness.run(gateway.database.close()))
@@ -186,7 +187,14 @@ def _build_gateway_app(folder: Path, harness: BooksHarness, stack: ExitStack) ->
     )
     workers = gateway.intake, gateway.inbox, gateway.answers, gateway.worker, gateway.metrics
     parts = GatewayApiDependencies(
-        ALDER, gateway.database, *workers, CollectorRegistry(), 1, token_file
+        ALDER,
+        gateway.database,
+        *workers,
+        CollectorRegistry(),
+        gateway.outbox,
+        gateway.vault,
+        1,
+        token_file,
     )
 
     async def handle_interbank(_: web.Request) -> web.Response:

@@ -3,19 +3,22 @@
 Another program may remove files as soon as they appear, so the folder cannot show what has been
 published. A file is first written to the subfolder `.staged`, the caller records that, and the file
 is then moved. After a crash, a recorded file that is missing from `.staged` has already been
-published and is not written again.
+published and is not written again. That holds only for the same staging folder, so the record
+includes its random id.
 """
 
+import errno
 import os
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
-from tallystick.common.atomic_files import sync_folder
+from tallystick.common.atomic_files import sync_folder, write_output
 
 STAGING_DIR: Final = ".staged"
+ID_FILE: Final = ".id"
 SYNC_WORKERS: Final = 16
 """Number of concurrent fsync calls. A journaling file system commits them together, which is about
 twenty times as fast as syncing one file at a time.
@@ -41,6 +44,34 @@ class AtomicFolder:
         if not self._staging_dir.is_dir():
             self._staging_dir.mkdir(parents=True, exist_ok=True)
             sync_folder(self._path)
+
+    def read_id(self) -> str:
+        """Return the id of the staging folder, which changes if the folder is removed."""
+        self._ensure_directories()
+        file = self._staging_dir / ID_FILE
+        if not file.exists():
+            write_output(file, token_hex(16).encode())
+        return file.read_text()
+
+    def reset(self) -> None:
+        """Delete the staged files, which may name an erased person, and replace the id."""
+        self._ensure_directories()
+        write_output(self._staging_dir / ID_FILE, token_hex(16).encode())
+        self.discard([path.name for path in self._staging_dir.iterdir() if path.name != ID_FILE])
+
+    def stage_with_id(self, files: Mapping[str, bytes]) -> str:
+        """Stage files, and return the id to record with their names."""
+        folder_id = self.read_id()
+        self.stage(files)
+        return folder_id
+
+    def publish_only(self, names: Sequence[str], staged: Iterable[str], folder_id: str) -> None:
+        """Publish `names`, and delete the other files in `staged`."""
+        self.discard(set(staged).difference(names))
+        if names:
+            self.publish(names)
+        if self.read_id() != folder_id:
+            raise FileNotFoundError(errno.ENOENT, "the staging folder was removed")
 
     def stage(self, files: Mapping[str, bytes]) -> None:
         """Write files durably to the staging folder, replacing any with the same names."""
@@ -74,32 +105,10 @@ class AtomicFolder:
             for handle in handles:
                 os.close(handle)
 
-    def write_and_publish(self, files: Mapping[str, bytes]) -> None:
-        """Publish files atomically in one step, for files that may safely appear twice.
-
-        Staged files with the same names are left untouched.
-        """
-        suffix = token_hex(8)
-        try:
-            self.stage({f"{name}.{suffix}": content for name, content in files.items()})
-            for name in files:
-                (self._staging_dir / f"{name}.{suffix}").rename(self._path / name)
-        except OSError:
-            self.discard([f"{name}.{suffix}" for name in files])
-            raise
-        sync_folder(self._path)
-
     def discard(self, names: Iterable[str]) -> None:
         """Delete staged files that will never be published."""
         for name in names:
             (self._staging_dir / name).unlink(missing_ok=True)
-
-    def discard_all_but(self, names: Collection[str]) -> None:
-        """Delete all staged files except `names`, such as those that a crashed process never
-        recorded.
-        """
-        self._ensure_directories()
-        self.discard([path.name for path in self._staging_dir.iterdir() if path.name not in names])
 
     def publish(self, names: Sequence[str]) -> None:
         """Move staged files into the output folder, skipping any that were already moved."""

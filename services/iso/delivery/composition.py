@@ -1,9 +1,9 @@
 """Assembles the components that exchange messages with other banks' gateways.
 
-async with open_interbank(files, books_config, books, vault, by, directory) as interbank:
-    await interbank.passing.hand_over(…)          # before a payment is ordered
-    app.router.add_post(PATH, interbank.taking.handle)
-    await interbank.arriving.run()                # until cancelled
+async with open_interbank(files, config, books, vault, writer, directory, outbox) as interbank:
+    await interbank.sender.hand_over(…)           # before a payment is ordered
+    app.router.add_post(PATH, interbank.receiver.handle)
+    await interbank.delivery.run()                # until cancelled
 """
 
 from collections.abc import AsyncIterator
@@ -18,7 +18,6 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.iso.delivery.account_check import Directory
-from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.handovers import TimeLimitedSender
 from tallystick.services.iso.delivery.inbound_delivery import (
@@ -27,6 +26,7 @@ from tallystick.services.iso.delivery.inbound_delivery import (
 )
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.receiver import EnvelopeReceiver
 from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.delivery.sender import InterbankSender
@@ -47,8 +47,6 @@ class GatewayFiles:
     """The gateway descriptor, as written by `tallystick iso descriptor`."""
     keys: Path
     """The private keys that belong to the descriptor."""
-    received: Path
-    """The output folder for the messages of settled incoming payments."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +85,7 @@ async def open_interbank(
     vault: Vault,
     writer: RespondingBank,
     directory: Directory,
+    outbox: Outbox,
     screening: MessageScreening | None = None,
 ) -> AsyncIterator[InterbankComponents]:
     """Create the components that exchange messages with other banks' gateways, and close them on
@@ -104,7 +103,7 @@ async def open_interbank(
         delivery = InboundDelivery(
             books,
             vault,
-            AtomicFolder(files.received),
+            outbox,
             writer,
             _log_disputed_payment,
             screening=screening,

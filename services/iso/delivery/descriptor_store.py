@@ -8,7 +8,7 @@ Otherwise any bank could make this gateway connect to an arbitrary host.
 from collections.abc import Callable
 from datetime import UTC, datetime
 
-from sqlalchemy import Connection, delete, insert, select
+from sqlalchemy import Connection, insert, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.eip712 import Digester
@@ -38,8 +38,6 @@ class DescriptorStore:
         self.digester = digester
         self.roots = roots
         self._clock_ms = clock_ms
-        self._newest: dict[int, int] = {}
-        """Creation time of the newest descriptor that this process has seen, by bank."""
 
     async def check(self, card: GatewayDescriptor) -> None:
         """Raise `Refused` unless a descriptor is signed by the current keys of its bank's root
@@ -64,9 +62,9 @@ class DescriptorStore:
             Refused: The descriptor is invalid or older than the stored one.
         """
         await self.check(card)
-        if self._newest.get(card.bank) != card.made_ms:
+        stored = await self._database.read(_read_descriptor, card.bank)
+        if stored is None or stored[0].made_ms != card.made_ms:
             await self._database.write_durably(_store_descriptor, card, False)
-            self._newest[card.bank] = card.made_ms
 
     async def get_approved_descriptor(self, bank: int) -> GatewayDescriptor:
         """Return the descriptor to use for connecting to a bank's gateway.
@@ -101,6 +99,8 @@ def _read_descriptor(connection: Connection, bank: int) -> tuple[GatewayDescript
 
 def _store_descriptor(connection: Connection, card: GatewayDescriptor, approve_url: bool) -> None:
     """Store a descriptor, replacing the bank's older one."""
+    is_of_bank = HUB_CARDS.c.bank == card.bank
+    connection.execute(select(HUB_CARDS.c.bank).where(is_of_bank).with_for_update())
     existing = _read_descriptor(connection, card.bank)
     url = card.url if approve_url else ""
     if existing is not None:
@@ -123,6 +123,6 @@ def _store_descriptor(connection: Connection, card: GatewayDescriptor, approve_u
         if stored == card and (not approve_url or stored_url == url):
             return
         url = url or stored_url
-    connection.execute(delete(HUB_CARDS).where(HUB_CARDS.c.bank == card.bank))
     row = {"bank": card.bank, "made_ms": card.made_ms, "card": CARD.encode(card), "url": url}
-    connection.execute(insert(HUB_CARDS), row)
+    statement = insert(HUB_CARDS) if existing is None else update(HUB_CARDS).where(is_of_bank)
+    connection.execute(statement.values(row))

@@ -8,10 +8,10 @@ files.
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
-from functools import lru_cache
-from typing import Any, Final, NamedTuple, Protocol
+from functools import lru_cache, partial
+from typing import Any, Final, NamedTuple
 
 import structlog
 from sqlalchemy import Connection, Select, Table, exists, select, tuple_
@@ -27,14 +27,21 @@ from tallystick.services.books.compliance.screening.requests import incoming_req
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.interbank.app_header import header_from_wire
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
 from tallystick.services.iso.messages.message_ids import response_message_id
-from tallystick.services.iso.screening.delivery_gate import DeliveryGate, InboundMessage
+from tallystick.services.iso.screening.delivery_gate import (
+    DeliveryGate,
+    InboundMessage,
+    keep_requests,
+)
 from tallystick.services.iso.screening.screener import MessageScreening, MessageToScreen
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, State, decode_row
 from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.outbox_store import OutboxEntry, delete_entries
+from tallystick.services.iso.store.stored_messages import decrypt_intact
 from tallystick.services.personal_data.vault import Vault
 
 DELIVERY_BATCH_MAX: Final = 500
@@ -44,25 +51,16 @@ POLL_INTERVAL_S: Final = 0.5
 HEIGHT_POLL_S: Final = 0.05
 """Interval at which the books' height is read, so that a new block is delivered sooner."""
 IDLE_POLL_S: Final = 5.0
-"""Interval between two polls while no message awaits delivery."""
-RETRY_DELAY_S: Final = 5.0
+"""Interval between two polls while no message awaits delivery, if this instance receives all."""
+RETRY_DELAY_S: Final = 1.0
 RETENTION_MARGIN_MS: Final = 3_600_000
 """How long a message is kept after its payment's deadline, measured in ledger time."""
 CLEANUP_INTERVAL_MS: Final = 60_000
 
-_ANY_UNDELIVERED: Final = select(PASSED.c.until_ms).where(PASSED.c.until_ms.is_not(None)).limit(1)
+_IS_UNDELIVERED: Final = PASSED.c.until_ms.is_not(None), PASSED.c.state != int(State.QUEUED)
+_ANY_UNDELIVERED: Final = select(PASSED.c.until_ms).where(*_IS_UNDELIVERED).limit(1)
 
 log = structlog.get_logger("iso")
-
-
-class DeliveryFolder(Protocol):
-    """The folder from which the bank's payment hub collects messages. `AtomicFolder` implements
-    it.
-    """
-
-    def stage(self, files: Mapping[str, bytes]) -> None: ...
-    def publish(self, names: Sequence[str]) -> None: ...
-    def discard_all_but(self, names: Collection[str]) -> None: ...
 
 
 class SettledInboundPayment(NamedTuple):
@@ -84,13 +82,13 @@ Dispute = Callable[[SettledInboundPayment], None]
 
 
 class InboundDelivery:
-    """Polls for settled incoming payments and delivers their messages. Use one per process."""
+    """Polls for settled incoming payments and adds their messages to the outbox."""
 
     def __init__(
         self,
         books: Books,
         vault: Vault,
-        folder: DeliveryFolder,
+        outbox: Outbox,
         writer: RespondingBank,
         on_dispute: Dispute,
         clock_ms: Callable[[], int] = unix_ms,
@@ -103,18 +101,14 @@ class InboundDelivery:
         """
         self._books = books
         self._vault = vault
-        self._folder = folder
+        self._outbox = outbox
+        outbox.register("received", self._offer_messages)
         self._writer = writer
         self._on_dispute = on_dispute
         self._clock_ms = clock_ms
         self._screening = screening
         self._gate = gate
-        self.delivered = 0
-        """The number of messages delivered since startup."""
-        self._is_all_published = False
-        """True if no recorded file can be left in the staging folder."""
-        self._needs_staging_cleanup = True
-        """True until this process has cleared the staging folder."""
+        self.idle_poll_s = IDLE_POLL_S
         self._height = 0
         """The height of the books at the last pass."""
         self._last_cleanup_ms = 0
@@ -144,7 +138,7 @@ class InboundDelivery:
         """Return once a message awaits delivery, or after `IDLE_POLL_S`."""
         self._message_stored.clear()
         if not await self._books.database.read(_has_undelivered_messages):
-            await sleep_unless_stopped(IDLE_POLL_S, self._message_stored)
+            await sleep_unless_stopped(self.idle_poll_s, self._message_stored)
 
     async def _wait_for_block(self, deadline_s: float) -> None:
         """Return once the books have a block that the last pass did not see, or at the deadline."""
@@ -160,14 +154,6 @@ class InboundDelivery:
         Also delivers pending notices, and deletes messages whose payments can no longer settle.
         """
         database = self._books.database
-        if not self._is_all_published:
-            await self._publish_files(await database.read(_read_staged_keys))
-            self._is_all_published = True
-        if self._needs_staging_cleanup:
-            # Unrecorded files of a previous process are regenerated, unless a data subject was
-            # erased.
-            await asyncio.to_thread(self._folder.discard_all_but, ())
-            self._needs_staging_cleanup = False
         settled, ledger_ms, overdue = await self._books.run_query(self._read_ledger_state)
         notices = [*await database.read(_read_undelivered_notices)]
         messages = await asyncio.to_thread(
@@ -188,13 +174,13 @@ class InboundDelivery:
                 interbank_store.mark_disputed, [key for key in disputed if key not in matched]
             )
         clear, exempt = await self._select_deliverable(matched)
-        files = {
-            item.row.key: self._build_file(item.row.key, item.payment) for item in clear + exempt
+        deliverable: dict[Key, AnnouncedPayment | Notice] = {
+            item.row.key: item.payment for item in clear + exempt
         }
         for row, notice in zip(notices, messages[len(settled) :], strict=True):
             if notice is not None:
-                files[row.key] = self._build_file(row.key, notice)
-        delivered_count = await self._deliver_files(files, clear) if files else 0
+                deliverable[row.key] = notice
+        delivered_count = await self._add_to_outbox(deliverable, clear) if deliverable else 0
         if overdue is not None:
             await database.write_durably(interbank_store.extend_deadlines_to, overdue, ledger_ms)
             cutoff_ms = ledger_ms - RETENTION_MARGIN_MS
@@ -221,26 +207,99 @@ class InboundDelivery:
             )
         return clear, exempt
 
-    async def _deliver_files(self, files: dict[Key, bytes], clear: Sequence[InboundMessage]) -> int:
-        """Deliver these files and return their count, which is 0 if a list was imported since the
-        messages in `clear` were screened.
+    async def _add_to_outbox(
+        self, messages: Mapping[Key, AnnouncedPayment | Notice], clear: Sequence[InboundMessage]
+    ) -> int:
+        """Add the messages that no other instance has added, and return their count.
+
+        A folder gets its files at once. Over HTTPS, screening ends when they are first offered.
         """
+        is_immediate = self._outbox.folder is not None
 
-        def mark_ready(connection: Connection) -> bool:
-            if self._gate is not None and not self._gate.end_screening(connection, clear):
-                return False
-            interbank_store.mark_ready(connection, list(files))
-            return True
+        def add_messages(connection: Connection) -> list[OutboxEntry]:
+            states = interbank_store.lock_states(connection, list(messages))
+            keys = [key for key in messages if states.get(key, State.QUEUED) is not State.QUEUED]
+            if not is_immediate:
+                interbank_store.mark_queued(connection, keys)
+                keep_requests(connection, clear)
+            elif not self._mark_delivered(connection, keys, clear):
+                return []
+            return list(map(to_outbox_entry, keys))
 
-        files_by_name = {_file_name(key): content for key, content in files.items()}
-        await asyncio.to_thread(self._folder.stage, files_by_name)
-        self._is_all_published = False
-        if not await self._books.database.write_durably(mark_ready):
-            self._needs_staging_cleanup = True
-            return 0
-        await self._publish_files(list(files))
-        self._is_all_published = True
-        return len(files)
+        files = {
+            to_outbox_entry(key).file_name: self._build_file(key, message, self._clock_ms())
+            for key, message in messages.items()
+            if is_immediate
+        }
+        return len(await self._outbox.add("received", add_messages, files))
+
+    def _mark_delivered(
+        self, connection: Connection, keys: Sequence[Key], clear: Sequence[InboundMessage]
+    ) -> bool:
+        """End the screening of these messages, or return False if one is no longer clear."""
+        delivered = set(keys)
+        screened = [message for message in clear if message.row.key in delivered]
+        if self._gate is not None and not self._gate.end_screening(connection, screened):
+            return False
+        interbank_store.mark_delivered(connection, keys)
+        return True
+
+    async def _offer_messages(self, entries: Sequence[OutboxEntry]) -> Contents:
+        """Return the content of the outbox entries that screening does not withhold.
+
+        A message counts as delivered from its first offer, because the hub may have booked it.
+        """
+        database = self._books.database
+        keys = [interbank_store.decode_key(entry.source) for entry in entries]
+        rows = list((await database.read(interbank_store.fetch_rows, keys)).values())
+        decrypt = partial(interbank_store.decrypt_messages, self._vault)
+        decrypted = await asyncio.to_thread(lambda: decrypt_intact(decrypt, rows))
+        messages = {row.key: message for row, message in decrypted if message is not None}
+        delivered = {row.key for row in rows if row.state is State.ENDED}
+        if undelivered := [row for row in rows if row.key not in delivered]:
+            delivered |= await self._end_screening(undelivered, messages)
+        contents: dict[OutboxEntry, bytes | None] = {}
+        for entry, key in zip(entries, keys, strict=True):
+            if key not in messages:
+                log.error("an incoming message is erased or corrupt", id=entry.id)
+                contents[entry] = None
+            elif key in delivered:
+                contents[entry] = self._build_file(key, messages[key], entry.added_ms)
+        return contents
+
+    async def _end_screening(
+        self, rows: Sequence[Row], messages: Mapping[Key, AnnouncedPayment | Notice]
+    ) -> set[Key]:
+        """Mark the queued messages that are still clear as delivered, and return their keys. The
+        others leave the outbox until they are clear again.
+        """
+        payments = [
+            InboundMessage(row, message)
+            for row in rows
+            if row.state is State.QUEUED
+            and isinstance(message := messages.get(row.key), AnnouncedPayment)
+        ]
+        clear, exempt = (
+            ([], payments) if self._gate is None else await self._gate.select_screened(payments)
+        )
+        allowed = {message.row.key for message in clear + exempt}
+        allowed |= {key for key, message in messages.items() if isinstance(message, Notice)}
+
+        def mark_delivered(connection: Connection) -> set[Key]:
+            keys = [row.key for row in rows]
+            interbank_store.mark_unreadable(
+                connection, [key for key in keys if key not in messages]
+            )
+            states = interbank_store.lock_states(connection, keys)
+            current = interbank_store.fetch_rows(connection, keys).values()
+            withheld = [
+                to_outbox_entry(row.key).id for row in current if row.state is State.WITHHELD
+            ]
+            delete_entries(connection, withheld)
+            offered = [key for key in allowed if states.get(key) is State.QUEUED]
+            return set(offered) if self._mark_delivered(connection, offered, clear) else set()
+
+        return await self._books.database.write_durably(mark_delivered)
 
     def _read_ledger_state(
         self, snapshot: ReadSnapshot
@@ -259,19 +318,13 @@ class InboundDelivery:
         overdue_keys = _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS)
         return settled, ledger_ms, overdue_keys
 
-    def _build_file(self, key: Key, message: AnnouncedPayment | Notice) -> bytes:
+    def _build_file(self, key: Key, message: AnnouncedPayment | Notice, now_ms: int) -> bytes:
         """Return the file content that the bank's payment hub receives for a message."""
         header = header_from_wire(message.head, message.name)
-        now = datetime.fromtimestamp(self._clock_ms() / 1000, UTC)
+        now = datetime.fromtimestamp(now_ms / 1000, UTC)
         return build_forwarded_file(
             self._writer, message.document, header, now, response_message_id(key.raw, "got")
         )
-
-    async def _publish_files(self, keys: Sequence[Key]) -> None:
-        if keys:
-            await asyncio.to_thread(self._folder.publish, [_file_name(key) for key in keys])
-            await self._books.database.write_durably(interbank_store.mark_delivered, keys)
-            self.delivered += len(keys)
 
 
 def _matches_announcement(settled: SettledInboundPayment, message: AnnouncedPayment) -> bool:
@@ -293,9 +346,9 @@ def _to_screening_request(
     return MessageToScreen(message.document, settled.row.people, key, settled.payee, position)
 
 
-def _file_name(key: Key) -> str:
-    """Return a message's file name, made of the payment id and the sending bank's number."""
-    return f"{key.id.hex()}-{key.bank}.xml"
+def to_outbox_entry(key: Key) -> OutboxEntry:
+    """Return a message's entry, which is named after the payment id and the sending bank."""
+    return OutboxEntry("received", f"{key.id.hex()}-{key.bank}", key.raw)
 
 
 def _read_settled_payments(snapshot: ReadSnapshot) -> tuple[list[SettledInboundPayment], int]:
@@ -346,8 +399,7 @@ def _select_settled_payments(payments: Table, accounts: Table, assets: Table) ->
         .join(payee, payee.c.number == payments.c.payee)
         .join(assets, assets.c.number == payments.c.asset)
         .where(
-            PASSED.c.until_ms.is_not(None),
-            PASSED.c.state != int(State.READY),
+            *_IS_UNDELIVERED,
             (PASSED.c.state != int(State.WITHHELD)) | ~is_not_clear,
             PASSED.c.root != ZERO,
             payments.c.status == int(Status.SETTLED),
@@ -368,17 +420,6 @@ def _read_overdue_pending_keys(snapshot: ReadSnapshot, before_ms: int) -> list[K
 
 def _has_undelivered_messages(connection: Connection) -> bool:
     return connection.scalar(_ANY_UNDELIVERED) is not None
-
-
-def _read_staged_keys(connection: Connection) -> list[Key]:
-    """Return the keys of messages whose files were written to the staging folder but may not have
-    been moved to the output folder yet.
-    """
-    staged = PASSED.c.until_ms.is_not(None), PASSED.c.state == int(State.READY)
-    return [
-        interbank_store.decode_key(key)
-        for key in connection.scalars(select(PASSED.c.key).where(*staged))
-    ]
 
 
 def _read_undelivered_notices(connection: Connection) -> list[Row]:

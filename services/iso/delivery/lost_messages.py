@@ -26,6 +26,7 @@ from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION, HUB_CARDS
+from tallystick.services.iso.store.tables import GATEWAY
 
 POLL_INTERVAL_S: Final = 2.0
 """Interval between two searches for payments without a message."""
@@ -74,6 +75,7 @@ class LostMessages:
 
     async def run(self) -> None:
         """Search and request until cancelled."""
+        self._position, self._missing = None, {}  # another instance may have searched since
         while True:
             try:
                 await self.recover()
@@ -170,5 +172,6 @@ def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:
 
 
 def _save_position(connection: Connection, position: int) -> None:
+    connection.execute(select(GATEWAY.c.number).with_for_update())  # one writer at a time
     connection.execute(delete(CHECKED_POSITION))
     connection.execute(insert(CHECKED_POSITION), {"position": position})

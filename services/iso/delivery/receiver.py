@@ -166,10 +166,10 @@ class EnvelopeReceiver:
         rejections |= await self._books.database.read(
             _reject_repeated_transactions, self._vault, sender.bank, payments
         )
-        notices = [item for item, _ in valid if isinstance(item, Notice)]
-        rejections |= await self._books.database.read(
-            _reject_unsettled_notices, sender.bank, notices
-        )
+        if notices := [item for item, _ in valid if isinstance(item, Notice)]:
+            rejections |= await self._books.database.read(
+                _reject_unsettled_notices, sender.bank, notices
+            )
         if await self._books.database.read(interbank_store.is_backlog_full, sender.bank):
             rejections = {
                 _get_message_id(item): build_rejection(_get_message_id(item), "", BACKLOG_FULL)

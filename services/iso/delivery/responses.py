@@ -1,16 +1,14 @@
-"""Creates response messages, stores them, and publishes each exactly once in the output folder.
-
-Files are staged first, then recorded in the transaction that completes their messages, and then
-moved into the folder. After a crash, a response has either not been recorded and is created again,
-or is published by the next process.
-"""
+"""Creates response messages, stores them, and adds them to the outbox in the same transaction."""
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import partial
+
+import structlog
+from sqlalchemy import Connection
 
 from tallystick.network.iso20022 import status_writer
 from tallystick.network.iso20022.header_writer import RespondingBank
@@ -18,7 +16,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.db.connections import Database
-from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
+from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.messages.file_rejection import (
     INVALID_FILE,
     NOT_ACCEPTED_REASON,
@@ -29,10 +27,18 @@ from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import make_batched_lookup
-from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE, split_subject_ids
-from tallystick.services.personal_data.vault import Vault
+from tallystick.services.iso.store.outbox_store import OutboxEntry
+from tallystick.services.iso.store.stored_messages import (
+    ANSWER_PURPOSE,
+    decrypt_intact,
+    split_subject_ids,
+)
+from tallystick.services.personal_data.identifiers import ANYBODY
+from tallystick.services.personal_data.vault import EncryptionInput, PersonId, Vault
 
 StatusUpdate = tuple[message_store.MessageRow, Message, Verdict]
+
+log = structlog.get_logger("iso")
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +59,7 @@ class GatewayResponses:
         database: Database,
         vault: Vault,
         writer: RespondingBank,
-        folder: AtomicFolder | None,
+        outbox: Outbox,
         metrics: GatewayMetrics,
         now_ms: Callable[[], int],
         pain_002: bool = False,
@@ -61,22 +67,18 @@ class GatewayResponses:
         """Set up the responses of one gateway.
 
         Args:
-            folder: Where responses are published, or None if they are only served on request.
             pain_002: Answer a pain.001 with pain.002. Version 03 always gets pain.002.
         """
         self._use_pain_002 = pain_002
         self._database = database
         self._vault = vault
         self._writer = writer
-        self._folder = folder
+        self._outbox = outbox
+        outbox.register("out", self._load_contents)
         self._metrics = metrics
         self._now_ms = now_ms
         self._waiters: dict[int, list[asyncio.Future[list[bytes]]]] = {}
         """The requests that wait for a message's final responses, by its number."""
-        self._has_unpublished = False
-        """True if an error may have left stored responses unpublished."""
-        self._publishing = asyncio.Lock()
-        """Keeps an interim response that has been read from appearing after the final one."""
         # Under overload, hundreds of requests stop waiting and read the store together.
         self._look_up_open = make_batched_lookup(
             self._read_open_rows, message_store.KEYS_PER_QUERY_MAX
@@ -84,46 +86,6 @@ class GatewayResponses:
         self._look_up_responses = make_batched_lookup(
             self.load_responses, message_store.KEYS_PER_QUERY_MAX
         )
-
-    async def begin(self) -> None:
-        """Recover the output folder at startup: publish the response files that the database has
-        recorded, and delete any other files in the staging folder.
-        """
-        staged_ids = await self._publish_staged()
-        if self._folder is not None:
-            await asyncio.to_thread(
-                self._folder.discard_all_but, set(map(response_file_name, staged_ids))
-            )
-
-    async def catch_up(self) -> None:
-        """Publish the stored responses that a disk or database error has left unpublished."""
-        if self._has_unpublished:
-            self._has_unpublished = False
-            with self._flag_backlog_on_error():
-                await self._publish_staged()
-
-    async def _publish_staged(self) -> list[str]:
-        """Publish all responses that may not have been published yet, and return their ids."""
-        staged = await self._database.read(message_store.read_staged_responses)
-        await self._publish_interim(
-            [
-                (id_, number)
-                for id_, number, status in staged
-                if status in message_store.INTERIM_STATUSES
-            ]
-        )
-        await self._publish_final(
-            [id_ for id_, _, status in staged if status not in message_store.INTERIM_STATUSES]
-        )
-        return [id_ for id_, _, _ in staged]
-
-    @contextmanager
-    def _flag_backlog_on_error(self) -> Iterator[None]:
-        try:
-            yield
-        except Exception:
-            self._has_unpublished = True
-            raise
 
     async def send_final_statuses(self, verdicts: Sequence[StatusUpdate]) -> bool:
         """Send the final status of these payments, and return whether any response was new."""
@@ -159,23 +121,13 @@ class GatewayResponses:
         if not replies:
             return
         encrypted = await asyncio.to_thread(self._encrypt_replies, replies)
-        with self._flag_backlog_on_error():
-            stored = await self._database.write_durably(
-                message_store.add_interim_responses, encrypted, supersede
-            )
-            self._record_response_metrics(stored)
-            await self._publish_interim([(response.id, response.message) for response in stored])
 
-    async def _publish_interim(self, answers: Sequence[tuple[str, int]]) -> None:
-        """Publish interim responses to the output folder, skipping messages that already have a
-        final response.
+        def add_interim_responses(connection: Connection) -> list[OutboxEntry]:
+            stored = message_store.add_interim_responses(connection, encrypted, supersede)
+            return [_to_entry(response.id, response.message) for response in stored]
 
-        Each response is given as (response id, message number).
-        """
-        if answers:
-            ids = [id_ for id_, _ in answers]
-            await self.republish(sorted({number for _, number in answers}), set(ids))
-            await self._database.write(message_store.mark_published, ids)
+        # Most calls repeat a stored response, so no file is staged in advance.
+        self._count_responses(replies, await self._outbox.add("out", add_interim_responses))
 
     async def send_final_replies(self, replies: Sequence[Reply]) -> bool:
         """Store and publish final responses, and return whether any was new.
@@ -184,8 +136,16 @@ class GatewayResponses:
         """
         if not replies:
             return False
-        with self._flag_backlog_on_error():
-            stored_ids = await self._store_and_publish_final(replies)
+        encrypted = await asyncio.to_thread(self._encrypt_replies, replies)
+
+        def add_final_responses(connection: Connection) -> list[OutboxEntry]:
+            stored = message_store.add_final_responses(connection, encrypted)
+            return [_to_entry(response.id, response.message) for response in stored]
+
+        files = {f"{reply.number}.xml": reply.content for reply in replies}
+        entries = await self._outbox.add("out", add_final_responses, files)
+        self._count_responses(replies, entries)
+        stored_ids = {entry.name for entry in entries}
         contents = defaultdict[int, list[bytes]](list)
         for reply in sorted(replies, key=lambda reply: reply.number):
             if reply.number in stored_ids:
@@ -199,43 +159,31 @@ class GatewayResponses:
             await self._database.write_durably(message_store.mark_complete, numbers)
             self._notify_waiters({number: [] for number in numbers})
 
-    async def _store_and_publish_final(self, replies: Sequence[Reply]) -> set[str]:
-        if self._folder is not None:
-            files = {response_file_name(reply.number): reply.content for reply in replies}
-            await asyncio.to_thread(self._folder.stage, files)
-        encrypted = await asyncio.to_thread(self._encrypt_replies, replies)
-        stored = await self._database.write_durably(message_store.add_final_responses, encrypted)
-        self._record_response_metrics(stored)
-        await self._publish_final([response.id for response in stored])
-        if self._folder is not None and len(stored) < len(encrypted):
-            staged_responses = await self._database.read(message_store.read_staged_responses)
-            recorded_ids = {id_ for id_, _, _ in staged_responses}
-            orphaned = [
-                response_file_name(response.id)
-                for response in encrypted
-                if response.id not in recorded_ids
-            ]
-            await asyncio.to_thread(self._folder.discard, orphaned)
-        return {response.id for response in stored}
-
-    async def republish(
-        self, numbers: Sequence[int], only_ids: Collection[str] | None = None
-    ) -> None:
-        """Publish the existing responses to these messages again.
-
-        If `only_ids` is given, only the responses with those ids are published.
-        """
+    async def republish(self, numbers: Sequence[int]) -> None:
+        """Add the existing responses to these messages to the outbox again."""
         for start in range(0, len(numbers), message_store.KEYS_PER_QUERY_MAX):
             chunk = numbers[start : start + message_store.KEYS_PER_QUERY_MAX]
-            async with self._publishing:
-                files = {
-                    response_file_name(id_): content
-                    for answers in (await self.load_responses(chunk)).values()
-                    for id_, content in answers
-                    if only_ids is None or id_ in only_ids
-                }
-                if self._folder is not None and files:
-                    await asyncio.to_thread(self._folder.write_and_publish, files)
+            await self._outbox.add("out", partial(_list_entries, numbers=chunk))
+
+    async def _load_contents(self, entries: Sequence[OutboxEntry]) -> Contents:
+        """Return the content of outbox entries. Superseded and erased responses have none."""
+        numbers = {int.from_bytes(entry.source) for entry in entries if entry.sealed is None}
+        by_message = await self._database.read(message_store.read_responses, list(numbers))
+        responses = {response.id: response for group in by_message.values() for response in group}
+        records: dict[OutboxEntry, EncryptionInput] = {}
+        for entry in entries:
+            if entry.sealed is not None:
+                records[entry] = [PersonId(entry.source)], entry.sealed, ANSWER_PURPOSE
+            elif (response := responses.get(entry.name)) is not None:
+                records[entry] = response.people, response.sealed, ANSWER_PURPOSE
+
+        def decrypt(group: Sequence[OutboxEntry]) -> list[bytes | None]:
+            return self._vault.decrypt_many(records[entry] for entry in group)
+
+        contents = dict(await asyncio.to_thread(lambda: decrypt_intact(decrypt, list(records))))
+        if corrupt := [entry.id for entry in records if entry not in contents]:
+            log.error("stored responses are corrupt; request their status again", ids=corrupt)
+        return {entry: contents.get(entry) for entry in entries}
 
     async def load_responses(self, numbers: Sequence[int]) -> Mapping[int, list[tuple[str, bytes]]]:
         """Return the (id, content) of the current responses, by message number.
@@ -323,11 +271,16 @@ class GatewayResponses:
                 message_id,
                 header,
             )
-        if self._folder is not None and in_folder:
-            await asyncio.to_thread(
-                self._folder.write_and_publish, {response_file_name(message_id): content}
-            )
+        if in_folder:
+            await self._publish_rejection(message_id, content)
         return content
+
+    async def _publish_rejection(self, message_id: str, content: bytes) -> None:
+        """Deliver a file's rejection. It may name anyone, so every erasure destroys its key."""
+        person = await asyncio.to_thread(self._vault.get_or_create_person, ANYBODY)
+        sealed = await asyncio.to_thread(self._vault.encrypt, [person], content, ANSWER_PURPOSE)
+        entry = OutboxEntry("out", message_id, person, sealed)
+        await self._outbox.add("out", lambda _: [entry], {entry.file_name: content})
 
     def _build_status_replies(self, verdicts: Sequence[StatusUpdate]) -> list[Reply]:
         now = self._now()
@@ -379,9 +332,10 @@ class GatewayResponses:
             for reply, data in zip(replies, sealed, strict=True)
         ]
 
-    def _record_response_metrics(self, answers: Sequence[message_store.Answer]) -> None:
-        for response in answers:
-            self._metrics.responses.labels(response.status).inc()
+    def _count_responses(self, replies: Sequence[Reply], stored: Sequence[OutboxEntry]) -> None:
+        statuses = {reply.number: reply.status for reply in replies}
+        for entry in stored:
+            self._metrics.responses.labels(statuses[entry.name]).inc()
 
     def _notify_waiters(self, contents: Mapping[int, list[bytes]]) -> None:
         for number in contents.keys() & self._waiters.keys():
@@ -389,18 +343,15 @@ class GatewayResponses:
                 if not future.done():
                     future.set_result(contents[number])
 
-    async def _publish_final(self, ids: Sequence[str]) -> None:
-        if not ids:
-            return
-        if self._folder is not None:
-            async with self._publishing:
-                await asyncio.to_thread(self._folder.publish, list(map(response_file_name, ids)))
-        await self._database.write(message_store.mark_published, ids)
-
     def _now(self) -> datetime:
         return datetime.fromtimestamp(self._now_ms() / 1000, UTC)
 
 
-def response_file_name(id_: str) -> str:
-    """Return the file name of the response with this id."""
-    return f"{id_}.xml"
+def _to_entry(response_id: str, message_number: int) -> OutboxEntry:
+    return OutboxEntry("out", response_id, message_number.to_bytes(8))
+
+
+def _list_entries(connection: Connection, numbers: Sequence[int]) -> list[OutboxEntry]:
+    """Return the entries of the current responses to these messages."""
+    groups = message_store.read_responses(connection, numbers).values()
+    return [_to_entry(response.id, response.message) for group in groups for response in group]

@@ -6,24 +6,31 @@ queue. Duplicates are detected here: a repeated message gets its original respon
 different message with the same UETR is left to `payment_attempts`. `worker` processes the messages.
 
 Small files that arrive together share one transaction, and each gets the result that it would get
-alone.
+alone. Between instances, the unique key of a message decides which copy is the first.
 """
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from datetime import datetime, tzinfo
+from functools import partial
 from itertools import chain, islice
 from secrets import randbits
-from typing import Final, TypeAlias
+from typing import Final, TypeVar
 
 from sqlalchemy import Connection
 
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.messages import Message, iter_messages
-from tallystick.network.proofs.uetr_ids import ids_for_uetr, list_attempt_ids
+from tallystick.network.proofs.uetr_ids import ids_for_uetr
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.db.connections import Database
+from tallystick.services.iso.intake.duplicates import (
+    BadFile,
+    DuplicateResolver,
+    Resolved,
+    reused_id_error,
+)
 from tallystick.services.iso.intake.legacy_orders import LegacyOrders, index_legacy_orders
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
 from tallystick.services.iso.messages.execution_dates import FUTURE_DATE, find_future_date_error
@@ -31,23 +38,16 @@ from tallystick.services.iso.messages.file_rejection import (
     FileRejection,
 )
 from tallystick.services.iso.messages.message_ids import (
-    deduplication_hash,
-    derive_conflict_key,
     derive_message_key,
 )
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.iso.store.order_files import (
-    REUSED_ID,
-    REUSED_ID_TEXT,
-    MessagesByKey,
     add_file_summaries,
-    is_summary,
 )
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.stored_messages import (
     NewMessage,
-    decrypt_messages,
     encrypt_messages,
 )
 from tallystick.services.iso.store.tables import State
@@ -61,6 +61,12 @@ SMALL_FILES_MAX: Final = 250
 """Maximum number of small files that are held in memory together."""
 REPEATED_MAX: Final = 100_000
 """Maximum number of duplicate messages that are recorded for one file."""
+INSERT_ATTEMPTS_MAX: Final = 5
+"""How often a batch is checked for duplicates while other instances store the same messages."""
+ABANDONED_MS: Final = 600_000
+"""Time without progress after which the messages of a partly read file are deleted."""
+
+T = TypeVar("T")
 
 
 @dataclass(slots=True)
@@ -76,16 +82,6 @@ class IntakeResult:
     rejection: FileRejection | None = None
 
 
-_Resolved: TypeAlias = NewMessage | message_store.MessageRow | None
-"""A message to store, the stored one that it repeats, or None for a repeat within its batch."""
-
-
-class _BadFile(Exception):
-    def __init__(self, rejection: FileRejection) -> None:
-        super().__init__(rejection.sentence)
-        self.bad = rejection
-
-
 class Intake:
     """Validates and stores incoming files, one transaction at a time so that duplicates across
     files are detected.
@@ -99,6 +95,7 @@ class Intake:
         zone: tzinfo,
         find_reused_id: Callable[[Sequence[Message]], Awaitable[Message | None]] | None = None,
         accepts_early: Callable[[Message], Awaitable[bool]] | None = None,
+        reserve_ms: int = 0,
     ) -> None:
         """Set up the intake.
 
@@ -108,25 +105,31 @@ class Intake:
                 (`FileClaims.find_reused_msg_id`).
             accepts_early: Decides on a future-dated message
                 (`PaymentProcessor.should_accept_early`).
+            reserve_ms: How long other instances leave the messages of a request to this one.
         """
         self._accepts_early = accepts_early
-        self._find_reused_id = find_reused_id
+        self._duplicates = DuplicateResolver(database, vault, find_reused_id)
+        self._reserve_ms = reserve_ms
+        self.is_paused = False
+        """Set while the outbox is full."""
         self._database = database
         self._vault = vault
         self._now_ms = now_ms
         self._zone = zone
         self._lock = asyncio.Lock()
-        self._requests = CallBatcher(self.ingest_small_files, SMALL_FILES_MAX)
-        self._unfinished_file: int | None = None
-        """A file that was neither released nor deleted because the store failed. It must be deleted
-        before the next file, or its messages would be mistaken for duplicates.
-        """
+        self._requests = CallBatcher(
+            partial(self.ingest_small_files, delay_ms=reserve_ms), SMALL_FILES_MAX
+        )
 
     async def begin(self) -> None:
-        """At startup, delete the messages of files that were only partly read, and index the
-        payment orders that earlier software versions stored.
+        """At startup, delete the messages of abandoned files, and index the payment orders that
+        earlier software versions stored.
         """
-        await self._database.write_durably(message_store.delete_partial_file_messages)
+        # A single instance reserves nothing, and knows that no other is reading a file.
+        age_ms = ABANDONED_MS if self._reserve_ms else -ABANDONED_MS
+        await self._database.write_durably(
+            message_store.drop_abandoned_files, self._now_ms() - age_ms
+        )
         await index_legacy_orders(self._database, self._vault)
 
     async def ingest_request(self, body: bytes) -> IntakeResult:
@@ -136,7 +139,7 @@ class Intake:
         return await self._requests.submit(body)
 
     async def ingest_small_files(
-        self, contents: Sequence[bytes]
+        self, contents: Sequence[bytes], delay_ms: int = 0
     ) -> AsyncGenerator[IntakeResult | Exception, None]:
         """Validate and store files in order, and yield each one's result once it is durable.
 
@@ -149,16 +152,16 @@ class Intake:
             if isinstance(group, Exception):
                 yield _to_rejection_or_error(group)
             else:
-                for result in await self._ingest_group(group):
+                for result in await self._ingest_group(group, delay_ms):
                     yield result
 
     async def _ingest_group(
-        self, files: Sequence[Sequence[Message]]
+        self, files: Sequence[Sequence[Message]], delay_ms: int
     ) -> Sequence[IntakeResult | Exception]:
         """Store files together. On failure, bisect the group to isolate the bad files."""
         try:
             async with self._lock:
-                return await self._store_group(files)
+                return await self._store_group(files, delay_ms)
         except OperationalError:
             raise
         except Exception as error:  # noqa: BLE001  # returned to the file's sender
@@ -166,21 +169,27 @@ class Intake:
                 return [_to_rejection_or_error(error)]
         middle = len(files) // 2
         return [
-            *await self._ingest_group(files[:middle]),
-            *await self._ingest_group(files[middle:]),
+            *await self._ingest_group(files[:middle], delay_ms),
+            *await self._ingest_group(files[middle:], delay_ms),
         ]
 
-    async def _store_group(self, files: Sequence[Sequence[Message]]) -> list[IntakeResult]:
-        """Store and release all of these files in one transaction, or raise `_BadFile`."""
-        await self._drop_unfinished_file()
-        legacy = LegacyOrders(self._database, self._read_stored_messages)
-        resolved_rows = await self._prepare_messages_for_storage(
-            list(chain(*files)), legacy, self._local_time()
+    async def _store_group(
+        self, files: Sequence[Sequence[Message]], delay_ms: int
+    ) -> list[IntakeResult]:
+        """Store and release all of these files in one transaction, or raise `BadFile`."""
+        await self._begin_file()
+
+        async def insert(rows: Sequence[NewMessage]) -> list[int]:
+            now_ms = self._now_ms()
+            return await self._database.write_durably(
+                _insert_ready_messages, rows, now_ms, now_ms + delay_ms
+            )
+
+        legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
+        resolved_rows, new_numbers = await self._store_batch(
+            list(chain(*files)), legacy, self._local_time(), insert
         )
-        new_rows = [row for row in resolved_rows if isinstance(row, NewMessage)]
-        numbers = iter(
-            await self._database.write_durably(_insert_ready_messages, new_rows, self._now_ms())
-        )
+        numbers = iter(new_numbers)
         results = []
         remaining_rows = iter(resolved_rows)
         for messages in files:
@@ -198,97 +207,91 @@ class Intake:
         `is_request` if the caller waits for the responses and needs the messages' row numbers.
         """
         async with self._lock:
-            await self._drop_unfinished_file()
+            await self._begin_file()
             result = IntakeResult()
-            file = self._unfinished_file = randbits(62)
+            file = self._duplicates.own_file = randbits(62)
             try:
-                await self._store_messages(chunks, file, result)
+                count = await self._store_messages(chunks, file, result)
                 if is_request:
                     result.numbers = await self._database.read(
                         message_store.read_file_row_numbers, file
                     )
+                due_ms = self._now_ms() + (self._reserve_ms if is_request else 0)
                 result.new = await self._database.write_durably(
-                    message_store.release_file, file, self._now_ms()
+                    message_store.release_file, file, due_ms, count
                 )
+                self._duplicates.record_release(is_complete=True)
             except BaseException as error:
+                if isinstance(error, message_store.FileIncomplete):
+                    self._duplicates.record_release(is_complete=False)
                 await asyncio.shield(self._database.write_durably(message_store.drop_file, file))
-                if not isinstance(error, _BadFile | Unreadable):
+                if not isinstance(error, BadFile | Unreadable):
                     raise
                 result.rejection = _describe_rejection(error)
-            self._unfinished_file = None
+            self._duplicates.own_file = None
             return result
 
-    async def _drop_unfinished_file(self) -> None:
-        if self._unfinished_file is not None:
-            await self._database.write_durably(message_store.drop_file, self._unfinished_file)
-            self._unfinished_file = None
+    async def _begin_file(self) -> None:
+        """Delete the previous file if the store failed before it was released or deleted."""
+        if self.is_paused:
+            raise OperationalError("the outbox is full; the payment hub must acknowledge messages")
+        if (file := self._duplicates.own_file) is not None:
+            await self._database.write_durably(message_store.drop_file, file)
+            self._duplicates.own_file = None
 
     def _local_time(self) -> datetime:
         return datetime.fromtimestamp(self._now_ms() / 1_000, self._zone)
 
     async def _store_messages(
         self, chunks: Iterable[bytes], file: int, result: IntakeResult
-    ) -> None:
-        messages = add_file_summaries(iter_messages(chunks))
-        legacy = LegacyOrders(self._database, self._read_stored_messages)
-        now = self._local_time()
-        while batch := await asyncio.to_thread(list, islice(messages, MESSAGES_PER_TRANSACTION)):
-            resolved = await self._prepare_messages_for_storage(batch, legacy, now)
-            result.repeated += _list_duplicate_row_numbers(resolved)[
-                : REPEATED_MAX - len(result.repeated)
-            ]
-            new_rows = [row for row in resolved if isinstance(row, NewMessage)]
-            await self._database.write(message_store.add_messages, file, new_rows, self._now_ms())
+    ) -> int:
+        """Store a file's new messages without releasing them, and return their count."""
 
-    async def _prepare_messages_for_storage(
-        self, batch: Sequence[Message], legacy: LegacyOrders, now: datetime
-    ) -> Sequence[_Resolved]:
-        """Validate and encrypt messages, and determine which of them are duplicates."""
+        async def insert(rows: Sequence[NewMessage]) -> int:
+            await self._database.write(message_store.add_messages, file, rows, self._now_ms())
+            return len(rows)
+
+        messages = add_file_summaries(iter_messages(chunks))
+        legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
+        now, total = self._local_time(), 0
+        while batch := await asyncio.to_thread(list, islice(messages, MESSAGES_PER_TRANSACTION)):
+            resolved, count = await self._store_batch(batch, legacy, now, insert)
+            repeated = _list_duplicate_row_numbers(resolved)
+            result.repeated += repeated[: REPEATED_MAX - len(result.repeated)]
+            total += count
+        return total
+
+    async def _store_batch(
+        self,
+        batch: Sequence[Message],
+        legacy: LegacyOrders,
+        now: datetime,
+        insert: Callable[[Sequence[NewMessage]], Awaitable[T]],
+    ) -> tuple[Sequence[Resolved], T]:
+        """Validate and encrypt messages, and insert those that are not duplicates."""
         await self._validate_messages(batch, now)
+        # A recall must not overtake a payment whose file another instance is reading.
+        await self._duplicates.wait_for_other_files([*chain(*map(_list_referenced_ids, batch))])
         originals = await read_original_subjects(
             self._database, (message.content for message in batch)
         )
         new_rows = await asyncio.to_thread(encrypt_messages, self._vault, batch, originals)
         new_rows, changed = await legacy.apply_legacy_keys(new_rows, batch)
         if changed is not None:
-            raise _reused_id_error(changed)
-        new_rows = await self._assign_attempt_keys(new_rows, batch)
-        keys = {new_row.key for new_row in new_rows}
-        stored = await self._read_stored_messages(keys)
-        summaries = [
-            candidate
-            for candidate in batch
-            if is_summary(candidate) and derive_message_key(candidate) not in stored
-        ]
-        if (
-            summaries
-            and self._find_reused_id is not None
-            and (reused_summary := await self._find_reused_id(summaries))
-        ):
-            raise _reused_id_error(reused_summary)
-        if not stored and len(keys) == len(batch):
-            return new_rows
-        resolved = await asyncio.to_thread(_resolve_duplicates, new_rows, batch, stored)
-        variants = await self._read_stored_messages(
-            {row.key for row in resolved if isinstance(row, NewMessage)} - keys
-        )
-        return [variants[row.key][0] if row and row.key in variants else row for row in resolved]
-
-    async def _assign_attempt_keys(
-        self, new: Sequence[NewMessage], messages: Sequence[Message]
-    ) -> list[NewMessage]:
-        """Give each copy of a payment's later attempt the key under which that is stored."""
-        later_ids = [list_attempt_ids(entry.key)[1:] for entry in new]
-        stored = await self._read_stored_messages(chain.from_iterable(later_ids))
-        entries = list(new)
-        for position, message in enumerate(messages):
-            for id_ in stored.keys() & later_ids[position]:
-                if deduplication_hash(stored[id_][1]) == deduplication_hash(message):
-                    entries[position] = replace(new[position], key=id_)
-        return entries
+            raise reused_id_error(changed)
+        attempts_left = INSERT_ATTEMPTS_MAX
+        while True:
+            resolved = await self._duplicates.resolve(new_rows, batch)
+            try:
+                return resolved, await insert(
+                    [row for row in resolved if isinstance(row, NewMessage)]
+                )
+            except message_store.KeyTaken:
+                if not (attempts_left := attempts_left - 1):
+                    raise
 
     async def _validate_messages(self, messages: Sequence[Message], now: datetime) -> None:
-        """Raise `_BadFile` at the first message that is invalid or too early."""
+        """Raise `BadFile` at the first message that is invalid or too early."""
         for message in messages:
             reference = message.reference or ""
             if message.faults:
@@ -297,30 +300,14 @@ class Intake:
                 text = str(error)
                 if further_errors:
                     text += f" Further errors: {further_errors}."
-                raise _BadFile(FileRejection(reference, text, error.element, message))
+                raise BadFile(FileRejection(reference, text, error.element, message))
             date_error = find_future_date_error(message, now)
             if date_error and not (self._accepts_early and await self._accepts_early(message)):
-                raise _BadFile(
+                raise BadFile(
                     FileRejection(
                         reference, str(date_error), date_error.element, message, FUTURE_DATE
                     )
                 )
-
-    async def _read_stored_messages(self, keys: Iterable[bytes]) -> MessagesByKey:
-        """Return the stored messages with these keys.
-
-        Messages that can no longer be decrypted are deleted. This happens after the store or its
-        keys are restored from a backup, and the ledger then determines whether they were paid.
-        """
-        rows = list((await self._database.read(message_store.find_messages, keys)).values())
-        if not rows:
-            return {}
-        pairs = [(row.people, row.sealed) for row in rows]
-        messages = await asyncio.to_thread(decrypt_messages, self._vault, pairs)
-        decrypted = list(zip(rows, messages, strict=True))
-        if unreadable_keys := [row.key for row, message in decrypted if message is None]:
-            await self._database.write_durably(message_store.delete_messages, unreadable_keys)
-        return {row.key: (row, message) for row, message in decrypted if message is not None}
 
 
 def _group_independent_files(
@@ -361,56 +348,28 @@ def _list_referenced_ids(message: Message) -> list[bytes]:
 
 
 def _insert_ready_messages(
-    connection: Connection, messages: Sequence[NewMessage], now_ms: int
+    connection: Connection, messages: Sequence[NewMessage], now_ms: int, due_ms: int
 ) -> list[int]:
     """Insert messages that are ready for processing, and return their row numbers in order."""
     file = randbits(62)
     message_store.add_messages(connection, file, messages, now_ms)
     numbers = message_store.read_file_row_numbers(connection, file)
-    message_store.release_file(connection, file, now_ms)
+    message_store.release_file(connection, file, due_ms)
     return numbers
 
 
-def _resolve_duplicates(
-    new_rows: Sequence[NewMessage], messages: Sequence[Message], stored: MessagesByKey
-) -> list[_Resolved]:
-    """Replace the messages that were already received. A message that has the same id as an earlier
-    one but different content is kept, under a new database key.
-    """
-    hashes = {key: deduplication_hash(message) for key, (_, message) in stored.items()}
-    resolved: list[_Resolved] = []
-    for new_row, message in zip(new_rows, messages, strict=True):
-        key, content_hash = new_row.key, deduplication_hash(message)
-        if hashes.get(key, content_hash) != content_hash:
-            if is_summary(message):
-                raise _reused_id_error(message)
-            key = derive_conflict_key(key, message)
-        if key in hashes:
-            resolved.append(stored[key][0] if key in stored else None)
-        else:
-            hashes[key] = content_hash
-            resolved.append(replace(new_row, key=key))
-    return resolved
-
-
-def _describe_rejection(error: _BadFile | Unreadable) -> FileRejection:
-    return error.bad if isinstance(error, _BadFile) else FileRejection("", error.sentence)
+def _describe_rejection(error: BadFile | Unreadable) -> FileRejection:
+    return error.rejection if isinstance(error, BadFile) else FileRejection("", error.sentence)
 
 
 def _to_rejection_or_error(error: Exception) -> IntakeResult | Exception:
     """Return the rejection for an error that is the sender's, and any other error unchanged."""
-    if isinstance(error, _BadFile | Unreadable):
+    if isinstance(error, BadFile | Unreadable):
         return IntakeResult(rejection=_describe_rejection(error))
     return error
 
 
-def _reused_id_error(summary: Message) -> _BadFile:
-    return _BadFile(
-        FileRejection(summary.reference or "", REUSED_ID_TEXT, None, summary, REUSED_ID)
-    )
-
-
-def _list_duplicate_row_numbers(rows: Iterable[_Resolved]) -> list[int]:
+def _list_duplicate_row_numbers(rows: Iterable[Resolved]) -> list[int]:
     """Return the numbers of the repeated messages whose earlier responses are sent again.
 
     Only messages from fully validated files are listed, since a message repeated within one file

@@ -2,7 +2,8 @@
 
 A file is read when it is unchanged between two scans and no process has it open for writing. If
 writers cannot be detected, it must be unchanged for `SETTLE_S`. Small files are stored together.
-Hidden names and the suffixes of unfinished uploads are ignored.
+Hidden names and the suffixes of unfinished uploads are ignored. A recall waits for the files that
+appeared before it, because one of them may contain its payment.
 
 After its messages are stored, the file is renamed to `.read.STAMP.NAME`, where the stamp identifies
 the content that was read. A renamed file that no longer matches its stamp was appended to or
@@ -11,6 +12,7 @@ have a writer, because it contains personal data.
 """
 
 import asyncio
+import math
 import os
 import re
 import stat
@@ -18,6 +20,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from functools import lru_cache
 from itertools import groupby
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -46,6 +49,8 @@ It is also the longest pause between two scans.
 """
 WRITER_WAIT_S: Final = 60.0
 """How long to wait for a writer to close an unchanged file. Some senders never close it."""
+RECALL_WAIT_S: Final = 2 * WRITER_WAIT_S
+"""The longest time for which a recall waits for an earlier upload."""
 TRUNCATED_WAIT_S: Final = 30.0
 """How long malformed XML is treated as a paused upload, if writers cannot be detected."""
 RETAIN_S: Final = 3_600.0
@@ -55,6 +60,7 @@ NAME_BYTES_MAX: Final = 180
 """Length of the original name within a renamed file's name, which is limited to 255 bytes."""
 PARTIAL_SUFFIXES: Final = (".tmp", ".part", ".partial", ".filepart", ".crdownload", "~")
 
+_RECALL_TAG: Final = b"FIToFIPmtCxlReq"
 _RENAMED: Final = re.compile(r"\.read\.(-?\d+)_(\d+)_(\d+)\.(.*)", re.DOTALL)
 
 log = structlog.get_logger("iso")
@@ -95,6 +101,8 @@ class Inbox:
         self._stamps: dict[Path, FileStamp] = {}
         self._changed_s: dict[Path, float] = {}
         """When each file was first seen with its current stamp."""
+        self._appeared_s: dict[Path, float] = {}
+        self._waiting_recalls: set[Path] = set()
         self._answered: set[Path] = set()
         """Unchanged files that were answered but could not be renamed."""
         self._postponed: dict[Path, float] = {}
@@ -188,7 +196,24 @@ class Inbox:
         idle_share = (len(unchanged_files) - len(ready_files)) / max(1, len(stamps))
         pause_s = SCAN_PAUSE_FACTOR * idle_share * (time.thread_time() - started_s)
         self._pause_s = min(SETTLE_S, max(SCAN_INTERVAL_S, pause_s))
-        return ready_files
+        self._appeared_s = {file: self._appeared_s.get(file, now_s) for file in stamps}
+        return self._hold_back_recalls(ready_files)
+
+    def _hold_back_recalls(self, ready_files: list[Path]) -> list[Path]:
+        """Remove the recalls that must wait, and move those that have waited to the end."""
+        unfinished = filter(self._is_unread, self._stamps.keys() - ready_files - self._failed)
+        first_s = min((self._appeared_s[file] for file in unfinished), default=math.inf)
+        waited, self._waiting_recalls = self._waiting_recalls, set()
+        for file in ready_files:
+            may_wait = self._is_unread(file) and self._unchanged_for_s(file) < RECALL_WAIT_S
+            if (
+                may_wait
+                and first_s <= self._appeared_s[file]
+                and _has_recall(file, self._stamps[file])
+            ):
+                self._waiting_recalls.add(file)
+        ready_files = [file for file in ready_files if file not in self._waiting_recalls]
+        return sorted(ready_files, key=waited.__contains__)
 
     def _is_due(self, file: Path, settle_s: float) -> bool | None:
         """Return whether it is time to read, rename or delete an unchanged file, or None if it is
@@ -359,6 +384,19 @@ def _parse_stamp_from_name(file: Path) -> FileStamp | None:
 def _original_name(file: Path) -> str:
     match = _RENAMED.fullmatch(file.name)
     return file.name if match is None else match[4]
+
+
+@lru_cache(maxsize=SMALL_FILES_MAX)
+def _has_recall(file: Path, _: FileStamp) -> bool:
+    """Return whether a file seems to contain a camt.056, in UTF-8 or UTF-16."""
+    tail = b""
+    with suppress(OSError):  # reading it for the intake reports the error
+        for chunk in _read_chunks(file):
+            text = tail + chunk.replace(b"\0", b"")
+            if _RECALL_TAG in text:
+                return True
+            tail = text[-len(_RECALL_TAG) :]
+    return False
 
 
 def _can_delete(file: Path, unchanged_s: float) -> bool:

@@ -115,7 +115,7 @@ class CustomerCheck:
             return {}
         actions, candidates, holdable_ids = await self.books.run_query(self._read, payer, payments)
         if candidates:
-            # The durable write of the signed payment follows, and includes this one.
+            # The durable write of the signed payment follows, and checks for this one.
             actions |= await self.books.database.write(_apply_limits, candidates, holdable_ids)
         return {
             id_: OVER_LIMIT
@@ -187,9 +187,15 @@ def _apply_limits(
     connection: Connection, candidates: Sequence[_Candidate], holdable_ids: Collection[bytes]
 ) -> dict[bytes, str | None]:
     """Check and store the payments in order, and return the action for each, by id."""
+    if is_limited := any(item.limit for item in candidates):
+        # A concurrent batch waits until this one is stored. It may have stored the same payments.
+        connection.execute(select(GATEWAY.c.number).with_for_update())
+    ids = [item.payment.id for item in candidates if is_limited]
+    stored = load_customer_payments(connection, ids)
+    rows = [stored[item.payment.key] for item in candidates if item.payment.key in stored]
+    candidates = [item for item in candidates if item.payment.key not in stored]
     counted = [item for item in candidates if item.limit and item.limit.per_day is not None]
     totals = _sum_open_and_settled(connection, counted) if counted else Counter()
-    rows = []
     for payment, limit, exponent, accounts, ledger_minor in candidates:
         reason = action = None
         if limit is not None:
@@ -212,11 +218,7 @@ def _apply_limits(
 def _sum_open_and_settled(
     connection: Connection, candidates: Sequence[_Candidate]
 ) -> Counter[tuple[bytes | None, bytes | None, str]]:
-    """Return these customers' totals in the last 24 hours, by person, ledger account and asset.
-
-    The lock makes a concurrent batch wait until this one is stored.
-    """
-    connection.execute(select(GATEWAY.c.number).with_for_update())
+    """Return these customers' totals in the last 24 hours, by person, ledger account and asset."""
     columns = CUSTOMER_PAYMENTS.c
     is_rejected = select(ANSWERS.c.id).where(
         ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == REJECTED

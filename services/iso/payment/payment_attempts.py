@@ -87,8 +87,6 @@ class PaymentAttempts:
         self._refusals = refusals
         self._database = database
         self._vault = vault
-        self._move_lock = asyncio.Lock()
-        """Keeps concurrent batches from moving two messages to the same key."""
 
     async def assign(
         self, payments: Sequence[PaymentWithRow], rejections: StatusesByMessage
@@ -110,6 +108,8 @@ class PaymentAttempts:
             may_take_id = attempt.has_missed_date or attempt.id != derive_message_key(message)
             if attempt.id == row.key:
                 result.rejections[row.number] = rejections[row.number]
+            elif attempt.holder is not None and attempt.holder.number == row.number:
+                continue  # another instance has moved it
             elif attempt.holder is None and may_take_id:
                 if await self._change_message_key(row, message, attempt.id):
                     moved = replace(row, key=attempt.id, state=State.RELEASED, signed=None)
@@ -182,8 +182,7 @@ class PaymentAttempts:
         self, row: message_store.MessageRow, message: Message, key: bytes
     ) -> bool:
         """Change a message's key, and return False if another message has that key."""
-        async with self._move_lock:
-            holder = await self._database.write_durably(message_store.change_key, row, key)
+        holder = await self._database.write_durably(message_store.change_key, row, key)
         if holder is not None and holder.number != row.number:
             await self._delete_if_duplicate(row, message, holder)
         return holder is not None and holder.number == row.number
@@ -197,7 +196,7 @@ class PaymentAttempts:
             message
         )
         if is_copy and holder.state is not State.CHECKED:
-            await self._database.write_durably(message_store.delete_messages, [row.key])
+            await self._database.write_durably(message_store.delete_open_message, row)
         return is_copy
 
     async def _reject_conflicts(self, conflicts: Mapping[int, Attempt]) -> StatusesByMessage:

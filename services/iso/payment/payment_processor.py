@@ -376,7 +376,7 @@ class PaymentProcessor:
         missing_rows: set[int] = set()
         if raw_by_row:
             missing_rows = await self._database.write_durably(
-                message_store.store_signed, raw_by_row
+                message_store.store_signed, raw_by_row, [payment.row.key for payment in ready]
             )
         signed = [
             (replace(payment.row, signed=raw_by_row[payment.row.number]), payment.message)

@@ -20,7 +20,6 @@ from tallystick.services.iso.reports.report_entries import ReportedPayment
 from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, State
-from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.payee_directory import find_account, find_entries
 from tallystick.services.personal_data.vault import Vault
@@ -77,10 +76,9 @@ class StoredMessages:
             for row in message_store.find_messages(connection, own_payments).values()
             if row.name in PAYMENT_CONTENT_TYPES
         ]
-        messages = decrypt_messages(self.vault, [(row.people, row.sealed) for row in rows])
         return {
             own_payments[row.key]: (message, 1)
-            for row, message in zip(rows, messages, strict=True)
+            for row, message in message_store.decrypt_intact_rows(self.vault, rows)
             if message is not None
             and instructed_amount(message) == _payment_amount(own_payments[row.key])
         }

@@ -18,6 +18,7 @@ from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
 _DELIVERIES: Final = {
     State.WAITS: Delivery.DUE,
     State.READY: Delivery.DUE,
+    State.QUEUED: Delivery.DUE,
     State.ENDED: Delivery.DONE,
 }
 """A message in any other state is withheld."""

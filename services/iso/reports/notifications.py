@@ -1,12 +1,12 @@
-"""Sends the payment hub one camt.054 per booked entry, exactly once and in ledger order.
+"""Sends the payment hub one camt.054 per booked entry, in ledger order.
 
-File names are derived from the ledger position, so a regenerated notification replaces the first.
-`outbox` publishes the files and tracks progress.
+Names are derived from the ledger position, so a regenerated notification has the same id. `outbox`
+tracks progress.
 """
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final, Protocol
@@ -21,12 +21,14 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.payments import list_entries
+from tallystick.services.iso.delivery.outbox import Contents
 from tallystick.services.iso.reports.account_reports import (
     Reporter,
     ReportFile,
     is_reportable_asset,
 )
 from tallystick.services.iso.reports.report_entries import BookedEntry, build_booked_entries
+from tallystick.services.iso.store.outbox_store import OutboxEntry
 
 POLL_INTERVAL_S: Final = 0.2
 """Interval between polls of the books database when there is nothing new."""
@@ -56,9 +58,7 @@ class Outbox(Protocol):
         ...
 
     async def publish(self, files: Sequence[ReportFile], until: LedgerPosition) -> None:
-        """Publish each file exactly once and save the position, atomically even if the process
-        crashes.
-        """
+        """Publish the files and advance the position, atomically."""
         ...
 
 
@@ -144,13 +144,45 @@ class Notifier:
         self._is_caught_up = query is None
         if self.accounts is not None:
             lines = [line for line in lines if line.account in self.accounts]
-        network_hash = genesis_hash(snapshot.genesis)
-        files = []
         cursor = None if query is None else query.after
         entries = build_booked_entries(snapshot, reporter.known, lines, reporter.zone)
         if (awaited := self._find_awaited_credit(entries)) is not None:
             entries = [booked for booked in entries if booked.line.place < awaited]
             cursor = decode_position(awaited.position - 1)
+        return list(self._build_files(snapshot, entries)), cursor or latest_position
+
+    async def load_contents(self, entries: Sequence[OutboxEntry]) -> Contents:
+        """Build the notifications of outbox entries, with the details that may be shown now."""
+        return await self.reporter.books.run_query(self._rebuild_notifications, entries)
+
+    def _rebuild_notifications(
+        self, snapshot: ReadSnapshot, entries: Sequence[OutboxEntry]
+    ) -> Contents:
+        reporter, latest = self.reporter, _latest_position(snapshot).position
+        # After a restore, the books service may have to index the blocks again.
+        indexed = [entry for entry in entries if int.from_bytes(entry.source) <= latest]
+        remaining = sorted({int.from_bytes(entry.source) for entry in indexed})
+        lines: list[Line] = []
+        while remaining:
+            query = PaymentQuery(
+                after=decode_position(remaining[0] - 1),
+                before=decode_position(remaining[-1] + 1),
+                newest_first=False,
+                limit=LIMIT_MAX,
+            )
+            page = list_entries(snapshot, reporter.viewer, query)
+            lines += [line for line in page.lines if line.place.position in remaining]
+            rest = query.next(page)
+            read_until = latest if rest is None or rest.after is None else rest.after.position
+            remaining = [position for position in remaining if position > read_until]
+        booked = build_booked_entries(snapshot, reporter.known, lines, reporter.zone)
+        contents = {file.message_id: file.content for file in self._build_files(snapshot, booked)}
+        return {entry: contents.get(entry.name) for entry in indexed}
+
+    def _build_files(
+        self, snapshot: ReadSnapshot, entries: Sequence[BookedEntry]
+    ) -> Iterator[ReportFile]:
+        network_hash = genesis_hash(snapshot.genesis)
         for booked in entries:
             line, entry = booked.line, booked.entry
             if not is_reportable_asset(line.asset):
@@ -166,8 +198,7 @@ class Notifier:
                 Money(line.asset.code, line.asset.exponent),
                 (entry,),
             )
-            files.append(ReportFile(message_id, build_report_file(reporter.by.agent, report)))
-        return files, cursor or latest_position
+            yield ReportFile(message_id, build_report_file(self.reporter.by.agent, report))
 
     def _find_awaited_credit(self, entries: Sequence[BookedEntry]) -> LedgerPosition | None:
         """Return the first credit whose message is being screened, unless that takes too long."""

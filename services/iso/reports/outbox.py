@@ -1,122 +1,95 @@
-"""Writes each notification to a folder exactly once, despite crashes and consumers that move files.
+"""Adds notifications to the outbox, and keeps the ledger position up to which they have been added.
 
-Files are staged (`delivery.atomic_folder`), the position is saved, and the files are then
-published. After a crash, staged files up to that position are published, and later ones are
-regenerated with the same content.
-
-A second copy of the position is stored outside the folder after each batch is published, so that a
-consumer can empty or remove the folder. If that also deletes a half-published batch, the whole
-batch is written again with the same names and content.
+The position moves by compare-and-set in the transaction that adds the entries, so an instance that
+has been superseded adds nothing.
 """
 
-import asyncio
-from collections.abc import Callable, Sequence
-from pathlib import Path
-from typing import Final, TypeVar
+from collections.abc import Sequence
+from typing import Final
 
-from tallystick.common.atomic_files import write_output
-from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.iso.delivery.atomic_folder import STAGING_DIR, AtomicFolder
+from sqlalchemy import Connection, insert, select, update
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.reports.account_reports import ReportFile
+from tallystick.services.iso.store.outbox_store import OutboxEntry, has_more_entries_than
+from tallystick.services.iso.store.tables import NOTIFIED
 
-POSITION_FILE: Final = ".notifications"
-"""The file that stores the ledger position of the last notification, such as `48210-17`."""
+UNACKNOWLEDGED_MAX: Final = 10_000
+"""Number of notifications in the outbox above which later ones wait in the ledger."""
+UNSAVED_BLOCKS_MAX: Final = 10_000
+"""Number of blocks without a notification that a new process may have to read again."""
 
-_T = TypeVar("_T")
 
+class NotificationOutbox:
+    """Implements `notifications.Outbox` on the bank's database."""
 
-class FolderOutbox:
-    """An `Outbox` that writes to a folder. Only one process may use a folder at a time."""
-
-    def __init__(
-        self, path: Path, open_folder: Callable[[Path], AtomicFolder] = AtomicFolder
-    ) -> None:
-        self._path = path
-        self._published_position_file = path.parent / f".{path.name}-position"
-        self._open_folder = open_folder
-        self._folder: AtomicFolder | None = None
+    def __init__(self, database: Database, outbox: Outbox) -> None:
+        self._database = database
+        self._outbox = outbox
+        self._saved: LedgerPosition | None = None
         self._position: LedgerPosition | None = None
+        """Ahead of `_saved` after blocks without a notification."""
 
     async def position(self) -> LedgerPosition | None:
-        """Return the position of the last notification. The first call also recovers from a
-        crash.
-        """
-        if self._folder is None:
-            self._folder = await self._run_file_operation(self._recover_folder)
+        """Return the position to continue from, or None if there has never been one."""
+        if self._position is None:
+            await self._database.read(_require_room)  # before a batch is built in vain
+            saved = await self._database.read(_read_position)
+            self._position = self._saved = None if saved is None else decode_position(saved)
         return self._position
 
     async def publish(self, files: Sequence[ReportFile], until: LedgerPosition) -> None:
-        """Publish notifications exactly once, and advance the saved position to `until`."""
-        await self.position()
-        folder, self._folder = self._folder, None  # after a failure, the next call runs recovery
-        if folder is not None:
-            await self._run_file_operation(lambda: self._stage_and_publish(folder, files, until))
-            self._folder = folder
+        """Add the notifications up to a position, or raise `OperationalError`."""
+        saved = self._saved
+        if not files and saved is not None and until.height - saved.height < UNSAVED_BLOCKS_MAX:
+            self._position = until
+            return
 
-    async def _run_file_operation(self, operation: Callable[[], _T]) -> _T:
-        try:
-            return await asyncio.to_thread(operation)
-        except OSError as error:
-            raise OperationalError(f"{error.filename or self._path}: {error.strerror}") from None
-
-    def _stage_and_publish(
-        self, folder: AtomicFolder, files: Sequence[ReportFile], until: LedgerPosition
-    ) -> None:
-        if files:
-            folder.stage({file.name: file.content for file in files})
-        write_output(self._path / POSITION_FILE, f"{until}\n".encode())
-        self._position = until
-        if files:
-            folder.publish([file.name for file in files])
-        write_output(self._published_position_file, f"{until}\n".encode())
-
-    def _recover_folder(self) -> AtomicFolder:
-        """Recover the output folder at startup: publish the prepared notification files up to the
-        saved ledger position, and delete any later ones.
-        """
-        self._position = self._find_resume_position()
-        folder = self._open_folder(self._path)
-        if self._position is not None:
-            staged = (file.name for file in (self._path / STAGING_DIR).glob("054-*.xml"))
-            to_publish = [
-                name for name in staged if _parse_position_from_name(name) <= self._position
+        def add_notifications(connection: Connection) -> list[OutboxEntry]:
+            _require_room(connection)
+            if saved is None:
+                start_position(connection, until)
+                return []
+            advance = update(NOTIFIED).filter_by(position=saved.position)
+            if not connection.execute(advance.values(position=until.position)).rowcount:
+                raise OperationalError("another instance has moved the notifications' position")
+            return [
+                OutboxEntry("booked", file.message_id, parse_place(file.name).position.to_bytes(8))
+                for file in files
             ]
-            if to_publish:
-                folder.publish(sorted(to_publish, key=_parse_position_from_name))
-            write_output(self._published_position_file, f"{self._position}\n".encode())
-        folder.discard_all_but(())  # they contain personal data that may be erased in the meantime
-        return folder
 
-    def _find_resume_position(self) -> LedgerPosition | None:
-        """Return the ledger position to resume from. Every notification up to it has been published
-        or is waiting in the staging folder.
-        """
-        position_file = self._path / POSITION_FILE
-        staged = _read_position_file(position_file) if position_file.exists() else None
-        if not self._published_position_file.exists() or (
-            staged is not None and (self._path / STAGING_DIR).is_dir()
-        ):
-            return staged
-        published = _read_position_file(self._published_position_file)
-        if staged is None or staged <= published:
-            return staged or published
-        write_output(position_file, f"{published}\n".encode())  # the staged batch was deleted
-        return published
+        self._position = None  # read it again unless the commit is known to have succeeded
+        await self._outbox.add(
+            "booked", add_notifications, {file.name: file.content for file in files}
+        )
+        if saved is not None:
+            self._position = self._saved = until
 
 
-def _parse_position_from_name(name: str) -> LedgerPosition:
+def start_position(connection: Connection, position: LedgerPosition) -> None:
+    """Have every entry after `position` notified, going back if notifications began later."""
+    values = {"first_position": position.position, "position": position.position}
+    if _read_position(connection) is None:
+        connection.execute(insert(NOTIFIED), {"number": 1, **values})
+    else:
+        began_later = NOTIFIED.c.first_position > position.position
+        connection.execute(update(NOTIFIED).where(began_later).values(values))
+
+
+def parse_place(name: str) -> LedgerPosition:
     """Parse the ledger position from a notification's file name."""
-    _, height, index, _ = name.split("-")
+    _, height, index, *_ = name.split("-")
     return LedgerPosition(int(height), int(index))
 
 
-def _read_position_file(file: Path) -> LedgerPosition:
-    try:
-        return parse_position(file.read_text("ascii").strip())
-    except (Refused, ValueError):
-        raise OperationalError(
-            f"{file} does not contain a position such as 48210-17 (block height and index); "
-            "edit the file so that it contains the ledger position of the last payment for "
-            "which a notification was written"
-        ) from None
+def _require_room(connection: Connection) -> None:
+    if has_more_entries_than(connection, UNACKNOWLEDGED_MAX, "booked"):
+        raise OperationalError("the payment hub has not acknowledged earlier notifications")
+
+
+def _read_position(connection: Connection) -> int | None:
+    position: int | None = connection.scalar(select(NOTIFIED.c.position))
+    return position

@@ -5,7 +5,7 @@ same as one that a hit holds back. `services.fraud.screening.incoming_payments` 
 """
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import NamedTuple
 
 from sqlalchemy import Connection, select, update
@@ -56,7 +56,7 @@ class DeliveryGate:
     async def request_screening(self, messages: Sequence[InboundMessage]) -> None:
         """Have newly stored messages screened while their payments are on the way."""
         if self._is_enabled and messages:
-            await self._add_requests(messages)
+            await self._add_requests(messages, self._database.write)
 
     async def select_screened(
         self, messages: Sequence[InboundMessage]
@@ -78,12 +78,9 @@ class DeliveryGate:
                 withheld.append(message)
         if withheld:
             returned = await self._database.read(self._find_returned, withheld)
+            unscreened = [item for item in withheld if item.request_key not in results]
             await self._add_requests(
-                [
-                    item
-                    for item in withheld
-                    if item.request_key not in results and item not in returned
-                ]
+                [item for item in unscreened if item not in returned], self._database.write_durably
             )
             await self._database.write_durably(_withhold_messages, withheld, returned)
         return clear, exempt
@@ -124,11 +121,13 @@ class DeliveryGate:
         returned = {key for key, payment in stopped.items() if payment.state == "returned"}
         return [item for item in messages if (item.payment.payer, item.payment.payment) in returned]
 
-    async def _add_requests(self, messages: Sequence[InboundMessage]) -> None:
+    async def _add_requests(
+        self, messages: Sequence[InboundMessage], write: Callable[..., Awaitable[None]]
+    ) -> None:
         """Store requests. One that a power failure loses is stored again at settlement."""
         if messages:
             requests = await asyncio.to_thread(list, map(self._build_request, messages))
-            await self._database.write(add_requests, self._vault, requests)
+            await write(add_requests, self._vault, requests)
 
     def _build_request(self, message: InboundMessage) -> ScreeningRequest:
         return ScreeningRequest(
@@ -149,14 +148,19 @@ def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> d
     """
     if not keys:
         return {}
+    is_clear = REQUESTS.c.is_clear.is_(True)
+    is_clear &= REQUESTS.c.lists.is_not_distinct_from(read_current_digest(connection, bank))
+    is_stopped_in_outbox = (PASSED.c.state == int(State.QUEUED)) & ~is_clear
     states = [State.WITHHELD]
     if holds_back_hits(connection, bank):
         states += [State.WAITS, State.DISPUTED]
+    else:
+        is_stopped_in_outbox &= REQUESTS.c.key.is_not(None)
     query = (
         select(PASSED.c.key, PASSED.c.until_ms, PASSED.c.state)
         .add_columns(REQUESTS.c.position, REQUESTS.c.is_clear)
         .outerjoin(REQUESTS, REQUESTS.c.commitment == PASSED.c.root)
-        .where(PASSED.c.state.in_([int(state) for state in states]))
+        .where(PASSED.c.state.in_([int(state) for state in states]) | is_stopped_in_outbox)
     )
     return {
         interbank_store.decode_key(row.key): (
@@ -181,8 +185,18 @@ def _withhold_messages(
     connection: Connection, messages: Sequence[InboundMessage], returned: Sequence[InboundMessage]
 ) -> None:
     """Keep these messages and their requests beyond their deadlines. A returned one is final."""
-    interbank_store.mark_withheld(connection, [message.row.key for message in messages])
+    states = interbank_store.lock_states(connection, [message.row.key for message in messages])
+    interbank_store.mark_withheld(connection, list(states))
     interbank_store.mark_returned(connection, [message.row.key for message in returned])
+    keep_requests(connection, [message for message in messages if message.row.key in states])
+    # Another instance has delivered these in the meantime.
+    delete_requests(
+        connection, [item.request_key for item in messages if item.row.key not in states]
+    )
+
+
+def keep_requests(connection: Connection, messages: Sequence[InboundMessage]) -> None:
+    """Keep the requests of undelivered messages from expiring, so that a hit can withhold them."""
     for keys in batched(message.request_key for message in messages):
         statement = update(REQUESTS).where(REQUESTS.c.key.in_(keys))
         connection.execute(statement.values(until_ms=FOREVER_MS))

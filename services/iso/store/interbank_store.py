@@ -64,7 +64,7 @@ class State(IntEnum):
     WAITS = 0
     """Its payment has not settled yet."""
     READY = 1
-    """Its file is staged and about to be published."""
+    """An earlier release staged its file and was about to publish it."""
     ENDED = 2
     """It was sent, or it was received and delivered to the bank's payment hub."""
     DISPUTED = 3
@@ -73,6 +73,8 @@ class State(IntEnum):
     """
     WITHHELD = 4
     """Its payment has settled, but screening has not cleared it or it was returned."""
+    QUEUED = 5
+    """It is in the outbox and has not been offered yet, so screening can still withhold it."""
 
 
 class Key(NamedTuple):
@@ -281,11 +283,19 @@ def extend_deadlines_to(connection: Connection, keys: Sequence[Key], until_ms: i
         connection.execute(update(PASSED).where(*conditions).values(until_ms=until_ms))
 
 
-def mark_ready(connection: Connection, keys: Sequence[Key]) -> None:
-    """Record that these messages have been written to the staging folder and are ready for
-    delivery.
-    """
-    _update_rows(connection, keys, state=int(State.READY))
+def lock_states(connection: Connection, keys: Sequence[Key]) -> dict[Key, State]:
+    """Lock those of these messages that still await delivery, and return their states."""
+    query = select(PASSED.c.key, PASSED.c.state).where(PASSED.c.until_ms.is_not(None))
+    return {
+        decode_key(row.key): State(row.state)
+        for chunk in _chunk_keys(keys)
+        for row in connection.execute(query.where(PASSED.c.key.in_(chunk)).with_for_update())
+    }
+
+
+def mark_queued(connection: Connection, keys: Sequence[Key]) -> None:
+    """Record that these messages are in the outbox."""
+    _update_rows(connection, keys, state=int(State.QUEUED))
 
 
 def mark_screened(connection: Connection, keys: Sequence[Key]) -> None:
@@ -302,12 +312,19 @@ def mark_disputed(connection: Connection, keys: Sequence[Key]) -> None:
     """Mark these messages as disputed: the payment that settled differs from the one that the
     message describes.
     """
-    _update_rows(connection, keys, state=int(State.DISPUTED))
+    states = lock_states(connection, keys)
+    unqueued = [key for key, state in states.items() if state is not State.QUEUED]
+    _update_rows(connection, unqueued, state=int(State.DISPUTED))
 
 
 def mark_withheld(connection: Connection, keys: Sequence[Key]) -> None:
     """Record that these messages' payments have settled, and that screening withholds them."""
     _update_rows(connection, keys, state=int(State.WITHHELD))
+
+
+def mark_unreadable(connection: Connection, keys: Sequence[Key]) -> None:
+    """Record that these messages will never be delivered, because they cannot be decrypted."""
+    _update_rows(connection, keys, state=int(State.WITHHELD), until_ms=None)
 
 
 def mark_returned(connection: Connection, keys: Sequence[Key]) -> None:
@@ -316,8 +333,10 @@ def mark_returned(connection: Connection, keys: Sequence[Key]) -> None:
 
 
 def _update_rows(connection: Connection, keys: Sequence[Key], **values: int | None) -> None:
+    """Update the messages that still await delivery. Another instance may have ended the others."""
+    statement = update(PASSED).where(PASSED.c.until_ms.is_not(None)).values(**values)
     for chunk in _chunk_keys(keys):
-        connection.execute(update(PASSED).where(PASSED.c.key.in_(chunk)).values(**values))
+        connection.execute(statement.where(PASSED.c.key.in_(chunk)))
 
 
 def is_backlog_full(connection: Connection, bank: int) -> bool:
@@ -338,9 +357,8 @@ def delete_expired(connection: Connection, before_ms: int) -> int:
     Only deadlines before `before_ms` count. Disputed messages are kept as evidence.
     """
     is_expired = PASSED.c.until_ms < before_ms, PASSED.c.state == int(State.WAITS)
-    keys = list(
-        connection.scalars(select(PASSED.c.key).where(*is_expired).limit(KEYS_PER_QUERY_MAX))
-    )
+    query = select(PASSED.c.key).where(*is_expired).limit(KEYS_PER_QUERY_MAX)
+    keys = list(connection.scalars(query.with_for_update()))
     delete_rows(connection, keys)
     received = [key for key in map(decode_key, keys) if key.side is Side.GOT]
     delete_incoming_payments(connection, [(key.id, key.bank) for key in received])

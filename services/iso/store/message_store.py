@@ -1,17 +1,8 @@
-"""Database operations on the gateway's messages and responses, from intake to publication.
+"""Database operations on the gateway's messages and responses.
 
-Functions take a connection as their first argument. Recovery depends on the last step before a
-crash:
-
-- After `add`, the messages are CHECKED and `delete_partial_file_messages` deletes them. Their file
-is still in
-  its folder, or its sender has had no response.
-- After `release`, they are RELEASED and are paid. The file is read again, and each message still
-  gets only one response.
-- After `sign`, they are SIGNED, and the stored bytes are submitted again.
-- After staging the responses, they are still SIGNED. The outcomes are looked up again, and the same
-  files are written again.
-- After `end`, they are ENDED, and the responses that are marked `staged` are published.
+Functions take a connection as their first argument. Each change checks the state that it starts
+from, so any number of instances may work on one message, and one signature and one final response
+win.
 """
 
 from collections import defaultdict
@@ -21,12 +12,31 @@ from heapq import nsmallest
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from sqlalchemy import ColumnElement, Connection, bindparam, delete, func, insert, select, update
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    bindparam,
+    delete,
+    exists,
+    func,
+    insert,
+    select,
+    update,
+)
+from sqlalchemy.exc import IntegrityError
 
-from tallystick.services.iso.store.stored_messages import NewMessage, split_subject_ids
-from tallystick.services.iso.store.tables import ANSWERS, MESSAGES, State
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENTS
+from tallystick.services.iso.store.stored_messages import (
+    NewMessage,
+    decrypt_intact,
+    decrypt_messages,
+    split_subject_ids,
+)
+from tallystick.services.iso.store.tables import ANSWERS, GATEWAY, MESSAGES, State
 from tallystick.services.personal_data.tables import link_records, relink_record, unlink_records
-from tallystick.services.personal_data.vault import PersonId
+from tallystick.services.personal_data.vault import PersonId, Vault
 
 T = TypeVar("T")
 
@@ -36,6 +46,14 @@ INTERIM_STATUSES: Final = ("PDNG", "PDCR")
 """The statuses of interim responses, which are followed by a final one."""
 KEYS_PER_QUERY_MAX: Final = 500
 """Maximum number of keys in one SQL condition."""
+
+
+class KeyTaken(OperationalError):
+    """Another instance has just stored a message with the same key."""
+
+
+class FileIncomplete(OperationalError):
+    """Another instance or a database failover has removed part of a file that was being read."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +68,7 @@ class MessageRow:
     sealed: bytes
     signed: bytes | None
     came_ms: int
+    file: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +103,15 @@ def find_messages(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, 
     return rows
 
 
+def decrypt_intact_rows(
+    vault: Vault, rows: Sequence[MessageRow]
+) -> list[tuple[MessageRow, Message | None]]:
+    """Pair each row with its message, or None if it is erased. Corrupt rows are left out."""
+    return decrypt_intact(
+        lambda group: decrypt_messages(vault, [(row.people, row.sealed) for row in group]), rows
+    )
+
+
 def add_messages(
     connection: Connection, file: int, messages: Sequence[NewMessage], now_ms: int
 ) -> None:
@@ -102,7 +130,10 @@ def add_messages(
         for message in messages
     ]
     if rows:
-        connection.execute(insert(MESSAGES), rows)
+        try:
+            connection.execute(insert(MESSAGES), rows)
+        except IntegrityError:
+            raise KeyTaken("another gateway instance is storing the same message") from None
         link_records(
             connection,
             KIND,
@@ -110,10 +141,30 @@ def add_messages(
         )
 
 
-def release_file(connection: Connection, file: int, now_ms: int) -> int:
-    """Queue the messages of a fully validated file for processing, and return their count."""
+def release_file(connection: Connection, file: int, due_ms: int, count: int | None = None) -> int:
+    """Queue the messages of a fully validated file for processing, and return their count.
+
+    Raises `FileIncomplete` unless there are `count`, so that no file is paid in part.
+    """
     statement = update(MESSAGES).where(*_unreleased_conditions(file))
-    return connection.execute(statement.values(state=State.RELEASED, due_ms=now_ms)).rowcount
+    released = connection.execute(statement.values(state=State.RELEASED, due_ms=due_ms)).rowcount
+    if count not in (None, released):
+        raise FileIncomplete("part of a file was lost while it was stored; it must be read again")
+    return released
+
+
+def measure_unreleased_files(connection: Connection, keys: Iterable[bytes]) -> dict[int, int]:
+    """Return the number of stored messages of each unreleased file that has one of these keys."""
+    query = select(MESSAGES.c.file).where(MESSAGES.c.state == State.CHECKED).distinct()
+    files = {
+        file
+        for chunk in _iter_chunks(keys)
+        for file in connection.scalars(query.where(MESSAGES.c.key.in_(chunk)))
+    }
+    return {
+        file: connection.scalar(select(func.count()).where(*_unreleased_conditions(file))) or 0
+        for file in files
+    }
 
 
 def drop_file(connection: Connection, file: int) -> None:
@@ -121,9 +172,19 @@ def drop_file(connection: Connection, file: int) -> None:
     _delete_unreleased(connection, MESSAGES.c.file == file)
 
 
-def delete_partial_file_messages(connection: Connection) -> None:
-    """Delete the messages of all files that a previous process did not finish reading."""
-    _delete_unreleased(connection)
+def drop_abandoned_files(connection: Connection, before_ms: int) -> None:
+    """Delete the unreleased messages of the files that have not grown since `before_ms`."""
+    query = select(MESSAGES.c.file).where(MESSAGES.c.state == State.CHECKED)
+    query = query.group_by(MESSAGES.c.file).having(func.max(MESSAGES.c.came_ms) < before_ms)
+    for file in connection.scalars(query).all():
+        drop_file(connection, file)
+
+
+def delete_open_message(connection: Connection, row: MessageRow) -> None:
+    """Delete a message, unless it has moved to another key or is complete."""
+    is_open = _lock_rows_in_state(connection, [row.number], State.RELEASED, State.SIGNED)
+    if is_open and find_messages(connection, [row.key]).get(row.key, row).number == row.number:
+        delete_messages(connection, [row.key])
 
 
 def delete_messages(connection: Connection, keys: Sequence[bytes]) -> None:
@@ -149,13 +210,57 @@ def read_due_messages(
     return [_to_message_row(row) for row in rows]
 
 
-def store_signed(connection: Connection, signed: Mapping[int, bytes]) -> set[int]:
+def claim_due_messages(
+    connection: Connection,
+    account: bytes,
+    due_ms: int,
+    until_ms: int,
+    count: int,
+    busy: Sequence[int],
+    reserved: Sequence[int],
+) -> list[MessageRow]:
+    """Return the oldest messages that are due at `due_ms` or `reserved` for this instance, and
+    hide them from other instances until `until_ms`.
+
+    There are none if the store belongs to another `account` by now, because the ledger detects
+    duplicates only within one account.
+    """
+    is_due = (MESSAGES.c.due_ms <= due_ms) | MESSAGES.c.number.in_(reserved)
+    query = select(*_COLUMNS).where(is_due, MESSAGES.c.due_ms.is_not(None))
+    query = query.where(
+        MESSAGES.c.number.not_in(busy), exists().where(GATEWAY.c.account == account)
+    )
+    query = query.order_by(MESSAGES.c.due_ms, MESSAGES.c.number).limit(count)
+    locked = connection.execute(query.with_for_update(skip_locked=True, of=MESSAGES))
+    rows = sorted(map(_to_message_row, locked), key=lambda row: row.number)
+    reschedule(connection, [row.number for row in rows], until_ms)
+    return rows
+
+
+def renew_claims(connection: Connection, numbers: Sequence[int], until_ms: int) -> None:
+    """Extend the claims on messages, without waiting for those that are being changed."""
+    for chunk in _iter_chunks(numbers):
+        query = select(MESSAGES.c.number).where(
+            MESSAGES.c.number.in_(chunk), MESSAGES.c.due_ms < until_ms
+        )
+        locked = connection.scalars(query.with_for_update(skip_locked=True)).all()
+        reschedule(connection, locked, until_ms)
+
+
+def store_signed(
+    connection: Connection, signed: Mapping[int, bytes], ids: Sequence[bytes] | None = None
+) -> set[int]:
     """Store the signed bytes of payments. This must happen before they are submitted.
 
-    Returns the numbers of the messages that have been completed or erased in the meantime, which
-    must not be submitted.
+    Returns the numbers of the messages that must not be submitted, because they have been signed,
+    completed or erased in the meantime. Given the signed `ids`, that includes a message that has
+    moved to another attempt, or whose customer check a database failover has lost.
     """
     unsigned = _lock_rows_in_state(connection, list(signed), State.RELEASED)
+    if ids is not None:
+        is_checked = exists().where(CUSTOMER_PAYMENTS.c.id == MESSAGES.c.key)
+        query = select(MESSAGES.c.number).where(MESSAGES.c.key.in_(ids), is_checked)
+        unsigned &= set(connection.scalars(query))
     rows = [{"of": number, "bytes": signed[number]} for number in unsigned]
     if rows:
         values = {"signed": bindparam("bytes"), "state": State.SIGNED}
@@ -217,8 +322,7 @@ def add_final_responses(connection: Connection, answers: Sequence[Answer]) -> li
     """Store final responses and mark their messages as complete. Return the responses that were
     newly stored.
 
-    The response files must already be in the staging folder. A message that is already complete
-    gets no second response.
+    A message that is already complete gets no second response.
     """
     numbers = list({answer.message for answer in answers})
     open_numbers = _lock_rows_in_state(connection, numbers, State.RELEASED, State.SIGNED)
@@ -262,18 +366,6 @@ def add_interim_responses(
     if added:
         connection.execute(insert(ANSWERS), [_to_response_row(answer) for answer in added])
     return added
-
-
-def read_staged_responses(connection: Connection) -> list[tuple[str, int, str]]:
-    """Return (id, message number, status) for each response that may not be published yet."""
-    query = select(ANSWERS.c.id, ANSWERS.c.message, ANSWERS.c.status).where(ANSWERS.c.staged == 1)
-    return [(id_, message, status) for id_, message, status in connection.execute(query)]
-
-
-def mark_published(connection: Connection, ids: Sequence[str]) -> None:
-    """Record that the files of these responses have been published."""
-    for chunk in _iter_chunks(ids):
-        connection.execute(update(ANSWERS).where(ANSWERS.c.id.in_(chunk)).values(staged=0))
 
 
 def read_responses(
@@ -359,7 +451,7 @@ def read_backlog(connection: Connection) -> tuple[int, int | None]:
 
 _COLUMNS: Final = [
     MESSAGES.c[name]
-    for name in ("number", "key", "name", "state", "people", "sealed", "signed", "came_ms")
+    for name in ("number", "key", "name", "state", "people", "sealed", "signed", "came_ms", "file")
 ]
 _BY_KEYS: Final = select(*_COLUMNS).where(MESSAGES.c.key.in_(bindparam("keys", expanding=True)))
 _BY_NUMBER: Final = update(MESSAGES).where(MESSAGES.c.number == bindparam("of"))
@@ -372,13 +464,13 @@ def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states:
         query = select(MESSAGES.c.number).where(
             MESSAGES.c.number.in_(chunk), MESSAGES.c.state.in_(states)
         )
-        locked.update(connection.scalars(query.with_for_update()))
+        locked.update(connection.scalars(query.order_by(MESSAGES.c.number).with_for_update()))
     return locked
 
 
 def _to_message_row(row: Sequence[Any]) -> MessageRow:
-    number, key, name, state, people, ciphertext, signed, received_ms = row
-    return MessageRow(number, key, name, State(state), people, ciphertext, signed, received_ms)
+    number, key, name, state, *rest = row
+    return MessageRow(number, key, name, State(state), *rest)
 
 
 def _to_response_row(answer: Answer) -> dict[str, object]:
@@ -388,7 +480,7 @@ def _to_response_row(answer: Answer) -> dict[str, object]:
         "status": answer.status,
         "sealed": answer.sealed,
         "made_ms": answer.made_ms,
-        "staged": 1,
+        "staged": 0,
     }
 
 
@@ -399,7 +491,7 @@ def _unreleased_conditions(file: int) -> tuple[ColumnElement[bool], ...]:
 def _delete_unreleased(connection: Connection, *conditions: ColumnElement[bool]) -> None:
     while True:
         query = select(MESSAGES.c.key).where(MESSAGES.c.state == State.CHECKED, *conditions)
-        keys = list(connection.scalars(query.limit(KEYS_PER_QUERY_MAX)))
+        keys = list(connection.scalars(query.limit(KEYS_PER_QUERY_MAX).with_for_update()))
         if not keys:
             return
         unlink_records(connection, KIND, keys)

@@ -1,13 +1,12 @@
-"""Assigns a database to one gateway, so that two gateways never process each other's messages.
+"""Binds a database to one bank and one paying account, which all gateway instances must use.
 
-A database belongs permanently to the bank whose gateway first used it. Within that bank, one
-process at a time holds a lease on it. Functions take a connection first.
+Functions take a connection first.
 """
 
 from collections.abc import Collection
 from typing import Final
 
-from sqlalchemy import Connection, insert, select, update
+from sqlalchemy import Connection, insert, select, text, update
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
@@ -17,9 +16,7 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.tables import GATEWAY, MESSAGES
 
 LEASE_MS: Final = 30_000
-"""How long a lease lasts after renewal. Until then, it excludes gateways on other hosts or
-folders.
-"""
+"""How long the exclusive lease of an earlier release's gateway lasts after renewal."""
 PAYMENTS_INSPECTED: Final = 1_000
 """How many recent payments identify the owner of a store from an earlier release."""
 
@@ -39,17 +36,17 @@ def acquire(
     holder: bytes,
     now_ms: int,
 ) -> None:
-    """Bind the store to this gateway and take the lease.
+    """Bind the store to this gateway's bank and account.
 
     Args:
         other_banks: The root accounts of all other banks.
-        holder: Identifies the host and folder. The folder's lock excludes a second process with
-            the same value, so a restarted gateway need not wait for its own lease to expire.
+        holder: Identifies the host and folder. The folder's lock proves that an earlier release
+            with the same value has stopped.
 
     Raises:
         OperationalError: The store belongs to another gateway.
     """
-    values = {**identity._asdict(), "holder": holder, "renewed_ms": now_ms}
+    values = {**identity._asdict(), "holder": b"", "renewed_ms": 0}
     row = connection.execute(select(GATEWAY).with_for_update()).one_or_none()
     if row is None:
         _check_no_foreign_payments(connection, identity, other_banks)
@@ -61,23 +58,15 @@ def acquire(
         )
     if row.holder != holder and now_ms - row.renewed_ms < LEASE_MS:
         raise OperationalError(
-            "another gateway is using the store (this gateway's database): stop the other "
-            f"gateway first, or if it has crashed, try again in {LEASE_MS // 1_000} seconds"
+            "a gateway of an earlier release is using the store (this gateway's database): stop it "
+            f"first, or if it has crashed, try again in {LEASE_MS // 1_000} seconds"
         )
-    if row.account != identity.account and message_store.read_backlog(connection)[0]:
-        raise OperationalError(_format_unfinished_error(row.account))
+    if row.account != identity.account:
+        if connection.dialect.name == "postgresql":  # a running instance may be storing messages
+            connection.execute(text(f"LOCK TABLE {MESSAGES.name} IN SHARE MODE"))
+        if message_store.read_backlog(connection)[0]:
+            raise OperationalError(_format_unfinished_error(row.account))
     connection.execute(update(GATEWAY).values(**values))
-
-
-def renew(connection: Connection, holder: bytes, now_ms: int) -> bool:
-    """Extend the lease, or return False if another gateway has taken it."""
-    statement = update(GATEWAY).where(GATEWAY.c.holder == holder)
-    return connection.execute(statement.values(renewed_ms=now_ms)).rowcount == 1
-
-
-def release(connection: Connection, holder: bytes) -> None:
-    """Give up the lease, so that another gateway of the same bank can start immediately."""
-    renew(connection, holder, 0)
 
 
 def _check_no_foreign_payments(

@@ -3,10 +3,10 @@
 A payment's parsed content is stored with it, so its XML is not parsed a second time.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -19,11 +19,14 @@ from tallystick.services.iso.messages.message_ids import (
     is_payment_message,
 )
 from tallystick.services.iso.store.search_tokens import SearchTokens, compute_search_tokens
-from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.personal_data.vault import CorruptRecord, PersonId, Vault
 
 PURPOSE: Final = "iso message"
 ANSWER_PURPOSE: Final = "iso answer"
 PERSON_BYTES: Final = 16
+
+R = TypeVar("R")
+T = TypeVar("T")
 
 
 class _StoredMessage(msgspec.Struct, array_like=True, frozen=True):
@@ -79,6 +82,18 @@ def decrypt_messages(vault: Vault, rows: Iterable[tuple[bytes, bytes]]) -> list[
         (split_subject_ids(people), sealed, PURPOSE) for people, sealed in rows
     )
     return [None if plaintext is None else _unpack_message(plaintext) for plaintext in decrypted]
+
+
+def decrypt_intact(
+    decrypt: Callable[[Sequence[R]], list[T]], rows: Sequence[R]
+) -> list[tuple[R, T]]:
+    """Pair each row with what `decrypt` returns for it, leaving out the corrupt rows."""
+    try:
+        return list(zip(rows, decrypt(rows), strict=True))
+    except CorruptRecord:
+        if len(rows) == 1:
+            return []
+        return [pair for row in rows for pair in decrypt_intact(decrypt, [row])]
 
 
 def split_subject_ids(joined: bytes) -> tuple[PersonId, ...]:

@@ -45,7 +45,8 @@ MESSAGES: Final = Table(
 - `key`: see `message_ids.derive_message_key`.
 - `people`: the ids of the data subjects, 16 bytes each.
 - `signed`: the signed transaction, exactly as first submitted.
-- `due_ms`: when to process the message next, or NULL if nothing is scheduled.
+- `due_ms`: when to process the message next, or NULL if nothing is scheduled. An instance claims a
+  message by moving this forward.
 """
 for _name in SearchTokens._fields:
     Index(f"iso_messages_{_name}", MESSAGES.c[_name])
@@ -68,7 +69,7 @@ ANSWERS: Final = Table(
 
 - `id`: the response's message id and file name.
 - `sealed`: its content, encrypted for the same data subjects as the message.
-- `staged`: 1 until its file has been published.
+- `staged`: 1 if an earlier release may not have published its file (`legacy_output`).
 """
 Index("iso_answers_of", ANSWERS.c.message)
 _STAGED: Final = ANSWERS.c.staged == 1
@@ -98,4 +99,34 @@ GATEWAY: Final = Table(
     Column("holder", LargeBinary, nullable=False),
     Column("renewed_ms", NUMBER, nullable=False),
 )
-"""One row: the gateway that this store belongs to, and its lease (see `store_ownership`)."""
+"""One row: the bank and account that this store belongs to (`store_ownership`). `holder` and
+`renewed_ms` are the exclusive lease of an earlier release.
+"""
+
+OUTBOX: Final = Table(
+    "iso_outbox",
+    STORE,
+    Column("number", NUMBER, primary_key=True),
+    Column("id", String(100), nullable=False, unique=True),
+    Column("kind", String(8), nullable=False),
+    Column("source", LargeBinary, nullable=False),
+    Column("sealed", LargeBinary),
+    Column("added_ms", NUMBER, nullable=False),
+    Column("due_ms", NUMBER, nullable=False),
+    Column("staged_in", String(32)),
+)
+"""The messages that the payment hub has not acknowledged. See `outbox_store.OutboxEntry`.
+
+- `due_ms`: the end of a consumer's claim.
+- `staged_in`: the id of the folder in which its file is staged (`AtomicFolder.read_id`).
+"""
+Index("iso_outbox_kind", OUTBOX.c.kind, OUTBOX.c.number)
+
+NOTIFIED: Final = Table(
+    "iso_notified",
+    STORE,
+    Column("number", Integer, primary_key=True, autoincrement=False),
+    Column("first_position", NUMBER, nullable=False),
+    Column("position", NUMBER, nullable=False),
+)
+"""One row: the range of ledger positions whose notifications have been added to the outbox."""

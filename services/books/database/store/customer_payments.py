@@ -18,11 +18,11 @@ from sqlalchemy import (
     Text,
     bindparam,
     delete,
-    insert,
     select,
     tuple_,
     update,
 )
+from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.services.books.database.store.tables import STORE_METADATA
 from tallystick.services.books.database.tables import Number
@@ -99,10 +99,9 @@ class CustomerPayment(NamedTuple):
 
 def add_customer_payments(connection: Connection, payments: Sequence[CustomerPayment]) -> None:
     """Store those of these payments that have no row yet."""
-    stored = load_customer_payments(connection, (payment.id for payment in payments))
-    rows = {payment.key: payment._asdict() for payment in payments if payment.key not in stored}
-    if rows:
-        connection.execute(insert(CUSTOMER_PAYMENTS), list(rows.values()))
+    dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
+    if rows := [payment._asdict() for payment in payments]:
+        connection.execute(dialect.insert(CUSTOMER_PAYMENTS).on_conflict_do_nothing(), rows)
 
 
 def load_customer_payments(

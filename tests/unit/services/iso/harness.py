@@ -18,7 +18,7 @@ from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import StatusReport
 from tallystick.services.db.connections import Database
-from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
+from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.responder import InquiryResults
 from tallystick.services.iso.intake.file_intake import Intake
@@ -29,7 +29,7 @@ from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.worker import GatewayWorker, WorkerDependencies
+from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
 from tests.books.migrated_schema import migrate_from_template
@@ -85,29 +85,41 @@ class GatewayHarness:
         self.now_ms = 1_798_000_000_000
         self.zone = zone
         self.out = folder / "out"
+        self.uses_folders = True
+        self.keys_folder = folder
+        self.shared_account: bytes | None = None
 
     async def start(self) -> None:
         settings = SimpleNamespace(
             people_keys="sqlite:///people-keys.sqlite", database="sqlite:///books.sqlite"
         )
-        self.vault = open_vault(settings, self.folder / "books.toml")
+        self.vault = open_vault(settings, self.keys_folder / "books.toml")
         await self.database.write_durably(migrate_from_template)
         await self.database.write_durably(pair_with_key_database, self.vault)
         clock = lambda: self.now_ms  # noqa: E731
         self.metrics = GatewayMetrics(CollectorRegistry(), self.database, clock)
         writer = RespondingBank("BANKDEFF", None, None, None)
+        self.outbox = Outbox(self.database, clock, self.folder if self.uses_folders else None)
         self.answers = GatewayResponses(
-            self.database, self.vault, writer, AtomicFolder(self.out), self.metrics, clock
+            self.database, self.vault, writer, self.outbox, self.metrics, clock
         )
-        self.intake = Intake(self.database, self.vault, clock, self.zone)
+        reserve_ms = CLAIM_MS if self.shared_account else 0
+        self.intake = Intake(self.database, self.vault, clock, self.zone, reserve_ms=reserve_ms)
         attempts = PaymentAttempts(UnusedIds(), UnusedIds(), self.database, self.vault)
         parts = WorkerDependencies(
-            self.database, self.vault, self.payments, attempts, self.answers, self, clock
+            self.database,
+            self.vault,
+            self.payments,
+            attempts,
+            self.answers,
+            self,
+            clock,
+            self.shared_account,
         )
         self.worker = GatewayWorker(parts, open_after_ms=30_000)
         self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.worker.wake)
         await self.intake.begin()
-        await self.answers.begin()
+        await self.outbox.flush()
 
     async def answer(self, inquiries: Sequence[PaymentWithRow]) -> InquiryResults:
         """Record the messages and leave them unanswered, in place of `InquiryHandler`."""

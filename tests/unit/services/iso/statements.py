@@ -9,7 +9,11 @@ from lxml import etree
 from tallystick.network.iso20022.camt_writer import STATEMENT
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.services.books.database.time_zones import load_time_zone
+from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
+from tallystick.services.iso.reports.notifications import Notifier
+from tallystick.services.iso.reports.outbox import NotificationOutbox
+from tallystick.services.iso.store.tables import NOTIFIED, OUTBOX
 from tests.books.ledgers import AccountHolder
 from tests.unit.services.books.queries.conftest import PopulatedBooks
 
@@ -81,3 +85,23 @@ def fetch_pages(
         ]
 
     return [parse_page(file) for file in populated_books.run(generate_files())]
+
+
+async def open_notifier(reporter, folder, accounts=None, begin=None, is_new=True, now_ms=1):
+    """Return a notifier and its outbox. Without a folder, the outbox must be fetched."""
+    database = reporter.books.database
+    if is_new:  # tests share their books
+        for table in (NOTIFIED, OUTBOX):
+            await database.write(lambda connection, table=table: connection.execute(table.delete()))
+    outbox = Outbox(database, lambda: now_ms, folder)
+    notifier = Notifier(reporter, NotificationOutbox(database, outbox), accounts, begin)
+    outbox.register("booked", notifier.load_contents)
+    await outbox.flush()
+    return notifier, outbox
+
+
+async def write_notifications(reporter, folder, accounts=None, begin=None, is_new=True, now_ms=1):
+    """Run a notifier until it is idle, and return the files in its folder."""
+    notifier, _ = await open_notifier(reporter, folder, accounts, begin, is_new, now_ms)
+    await notifier.run(once=True)
+    return sorted(folder.glob("booked/*.xml"))

@@ -7,10 +7,10 @@ import pytest
 from tallystick.services.db.connections import open_database
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.intake import inbox
-from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store import message_store, outbox_store
 from tests.unit.services.iso.harness import Killed, make_uetrs, payment_xml, running_gateway
 
-STEPS = ("add_messages", "release_file", "add_final_responses", "mark_published")
+STEPS = ("add_messages", "release_file", "add_entries", "delete_entries")
 """The transactions of `store`, in order."""
 
 
@@ -25,7 +25,9 @@ async def test_gateway_resumes_after_crash_at_any_step(tmp_path, monkeypatch, st
     folder = tmp_path / "in"
     async with running_gateway(tmp_path, database) as gateway:
         (folder / "day.xml").write_text("<All>" + "".join(map(payment_xml, ids)) + "</All>")
-        owner = message_store if step in STEPS else AtomicFolder
+        owner = next(
+            item for item in (message_store, outbox_store, AtomicFolder) if hasattr(item, step)
+        )
         original = getattr(owner, step)
 
         def crash(*arguments: object) -> None:
@@ -50,14 +52,11 @@ async def test_gateway_resumes_after_crash_at_any_step(tmp_path, monkeypatch, st
         await gateway.start()
         await process_all(gateway)
         after_restart = {file.name: file.read_bytes() for file in gateway.out.glob("*.xml")}
-        assert len(before_crash | after_restart) == 3
-        assert (
-            before_crash | after_restart == after_restart | before_crash
-        )  # repeated responses are identical
+        assert len(before_crash | after_restart) == len(before_crash) + len(after_restart) == 3
         assert len(gateway.payments.paid) == 3
         assert await database.read(message_store.read_backlog) == (0, None)
         assert not list(folder.iterdir())
-        assert not list((gateway.out / ".staged").iterdir())
+        assert not list((gateway.out / ".staged").glob("*.xml"))
     await database.close()
 
 

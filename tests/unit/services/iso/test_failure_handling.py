@@ -2,8 +2,10 @@
 correct final response.
 """
 
+import asyncio
 import errno
 import os
+import shutil
 from contextlib import contextmanager
 
 import pytest
@@ -15,8 +17,10 @@ from tallystick.services.iso.delivery import atomic_folder
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.intake import inbox
 from tallystick.services.iso.messages.payment_status import gateway_rejection_status
-from tallystick.services.iso.store import message_store
+from tallystick.services.iso.reports.legacy_output import take_over_output
+from tallystick.services.iso.store import message_store, outbox_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
+from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
 from tests.unit.services.iso.harness import SETTLED, make_uetrs, payment_xml, running_gateway
 
 
@@ -41,11 +45,11 @@ def simulate_full_disk(*steps: str):
 
     with pytest.MonkeyPatch.context() as patch:
         for step in steps:
-            is_store_step = hasattr(message_store, step)
+            store = next(
+                (item for item in (message_store, outbox_store) if hasattr(item, step)), None
+            )
             patch.setattr(
-                message_store if is_store_step else AtomicFolder,
-                step,
-                raise_store_error if is_store_step else raise_no_space,
+                store or AtomicFolder, step, raise_store_error if store else raise_no_space
             )
         yield
 
@@ -67,7 +71,7 @@ async def read_due_rows(bank):
         "stage",
         "add_final_responses",
         "publish",
-        "mark_published",
+        "delete_entries",
     ],
 )
 @pytest.mark.parametrize("is_large", [False, True], ids=["small", "large"])
@@ -84,10 +88,10 @@ async def test_temporary_full_disk_loses_no_payment_or_response(bank, monkeypatc
         )
     await bank.look()
     await bank.process_due()
-    await bank.worker.report_overdue()
+    await bank.outbox.flush()
     assert bank.read_statuses() == dict.fromkeys(make_uetrs(3), "ACSC")
     assert len(list(bank.out.glob("*.xml"))) == len(bank.payments.paid) == 3
-    assert await bank.database.read(message_store.read_staged_responses) == []
+    assert await bank.database.read(outbox_store.read_backlog) == (0, None)
     assert not list((bank.folder / "in").iterdir())
 
 
@@ -124,9 +128,9 @@ async def test_late_rejection_is_never_published(bank):
     with simulate_full_disk("publish"), pytest.raises(OSError, match="space"):
         await bank.answers.send_final_statuses([(row, message, SETTLED)])
     assert not await bank.answers.send_final_statuses(rejection)
-    await bank.answers.catch_up()
+    await bank.outbox.flush()
     assert bank.read_statuses() == dict.fromkeys(make_uetrs(1), "ACSC")
-    assert not list((bank.out / ".staged").iterdir())
+    assert not list((bank.out / ".staged").glob("*.xml"))
 
 
 async def test_late_processing_does_not_reopen_finished_payment(gateway_per_database):
@@ -190,6 +194,61 @@ def test_many_responses_use_few_open_files(tmp_path, monkeypatch):
     monkeypatch.setattr(atomic_folder, "OPEN_FILES_MAX", 3)
     handles = set()
     monkeypatch.setattr(os, "fsync", handles.add)
-    AtomicFolder(tmp_path).write_and_publish({f"{number}.xml": b"x" for number in range(20)})
-    assert len(list(tmp_path.glob("*.xml"))) == 20
+    AtomicFolder(tmp_path).stage({f"{number}.xml": b"x" for number in range(20)})
+    assert len(list(tmp_path.rglob("*.xml"))) == 20
     assert len(handles) < 10
+
+
+async def test_resent_message_replaces_its_corrupt_copy(bank):
+    await bank.take(payment_xml(*make_uetrs(1)))
+    overwrite = MESSAGES.update().values(sealed=b"\1" * 64)
+    await bank.database.write(lambda connection: connection.execute(overwrite))
+    write_input_file(bank, "again.xml", make_uetrs(2))
+    await bank.look()
+    await bank.process_due()
+    assert (bank.read_statuses(), bank.inbox.problem) == (dict.fromkeys(make_uetrs(2), "ACSC"), "")
+
+
+@pytest.mark.parametrize("batch_size", [1, 500])
+async def test_slow_batches_do_not_delay_later_payments(bank, monkeypatch, batch_size):
+    for name, value in (
+        ("BATCH_SIZE", batch_size),
+        ("ACTIVE_MAX", 4 * batch_size),
+        ("SLOW_BATCH_S", 0.1),
+        ("PARTIAL_BATCH_WAIT_S", 0),
+        ("POLL_INTERVAL_S", 0.01),
+    ):
+        monkeypatch.setattr(worker, name, value)
+    started = asyncio.Queue()
+
+    async def hang(_):
+        started.put_nowait(None)
+        yield await asyncio.Future()
+
+    bank.payments.pay = hang
+    task = asyncio.create_task(bank.worker.run())
+    async with asyncio.timeout(120):
+        for uetr in make_uetrs(6):
+            await bank.take(payment_xml(uetr))
+            await started.get()
+    assert len(bank.worker._in_progress) == 6
+    task.cancel()
+
+
+@pytest.mark.parametrize("has_folder", [True, False])
+async def test_responses_that_an_earlier_release_had_staged_are_published(bank, has_folder):
+    await bank.take(*map(payment_xml, make_uetrs(2)))
+    await bank.process_due()
+    published, staged = bank.out.glob("*.xml")
+    published.unlink()
+    staged.rename(bank.out / ".staged" / staged.name)
+    (bank.out / ".staged" / ".id").unlink()
+    if not has_folder:
+        shutil.rmtree(bank.out)
+    await bank.database.write(lambda db: db.execute(ANSWERS.update().values(staged=1)))
+    for expected in ({staged} if has_folder else {staged, published}, set()):
+        await take_over_output(bank.database, bank.folder, bank.now_ms)
+        await bank.start()
+        assert set(bank.out.rglob("*.xml")) == expected
+        for file in expected:
+            file.unlink()

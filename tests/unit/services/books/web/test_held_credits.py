@@ -22,15 +22,17 @@ from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS,
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
+from tallystick.services.iso.delivery.inbound_delivery import to_outbox_entry
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.reports import notifications
-from tallystick.services.iso.reports.outbox import FolderOutbox
+from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
+from tests.unit.services.iso.statements import open_notifier
 
 CREDITOR_IBAN = "FR1420041010050500013M02606"
 
@@ -108,14 +110,14 @@ def test_list_imported_after_screening_applies_to_undelivered_message(
     gateway.screen()
     gateway.scenario.seal("received", incoming.raw)
     if is_racing:
-        stage = gateway.delivery._folder.stage
+        stage = gateway.outbox._folders["received"].stage
 
         def import_while_staging(files):
             monkeypatch.undo()
             gateway.bank.import_name(name)
             stage(files)
 
-        monkeypatch.setattr(gateway.delivery._folder, "stage", import_while_staging)
+        monkeypatch.setattr(gateway.outbox._folders["received"], "stage", import_while_staging)
     else:
         gateway.bank.import_name(name)
     gateway.deliver()
@@ -372,10 +374,10 @@ def test_notification_of_a_held_credit_is_booked_without_any_customer(
     def notify():
         while gateway.run(notifier.step()):
             pass
-        return [file.read_text() for file in sorted(tmp_path.glob("*.xml"))]
+        return [file.read_text() for file in sorted(tmp_path.glob("booked/*.xml"))]
 
     gateway.harness.index_new_blocks()
-    notifier = notifications.Notifier(gateway.reporter, FolderOutbox(tmp_path))
+    notifier, _ = gateway.run(open_notifier(gateway.reporter, tmp_path))
     gateway.run(notifier.start())
     held = hold_back(gateway, "Ulvane Tresmark")
     clean = gateway.announce("Henrike Aldous")
@@ -392,6 +394,36 @@ def test_notification_of_a_held_credit_is_booked_without_any_customer(
     monkeypatch.setattr(notifications, "DETAILS_WAIT_S", 0)
     (text,) = (text for text in notify() if unscreened.uetr in text)
     assert ("Unapplied funds" in text, "Boulangerie" in text) == (True, False)
+
+
+def test_hit_withholds_a_message_that_is_in_the_outbox_until_it_is_fetched(gateway):
+    def fetch():
+        entries = gateway.run(gateway.outbox.fetch("received", 100))
+        return [entry.id for entry in entries if entry.id in (late_id, clean_id)]
+
+    def is_withheld(incoming):
+        return bool(
+            gateway.run(gateway.database.read(find_withheld, ALDER, [incoming.message.key]))
+        )
+
+    gateway.restart(uses_folders=False)
+    try:
+        late, clean = gateway.receive("Ottokar Vennholt"), gateway.receive("Henrike Aldous")
+        late_id, clean_id = (to_outbox_entry(item.message.key).id for item in (late, clean))
+        assert not is_withheld(late)
+        assert gateway.run(gateway.outbox.acknowledge([late_id])) == 0, "it was never offered"
+        gateway.bank.import_name("VENNHOLT, Ottokar")
+        assert is_withheld(late)
+        gateway.work()
+        assert fetch() == fetch() == [clean_id]
+        assert (is_withheld(late), gateway.read_blocked_minor(late.raw)) == (True, 12_50)
+        gateway.bank.decide("Ottokar Vennholt", "clear_hit")
+        gateway.work()
+        assert sorted(fetch()) == sorted([late_id, clean_id])
+        assert gateway.run(gateway.outbox.acknowledge([late_id, clean_id])) == 2
+    finally:
+        gateway.restart()
+        gateway.run(gateway.outbox.flush())
 
 
 def test_only_officers_learn_the_name_and_the_case(gateway):

@@ -28,7 +28,6 @@ from tallystick.services.books.index.block_store.block_ranges import store_range
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.db.connections import open_database
-from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.inbound_delivery import (
     InboundDelivery,
@@ -36,6 +35,7 @@ from tallystick.services.iso.delivery.inbound_delivery import (
 )
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.peer_client import PATH
 from tallystick.services.iso.delivery.receiver import EnvelopeReceiver
 from tallystick.services.iso.delivery.root_keys import RootKeys
@@ -130,10 +130,11 @@ class GatewayHarness:
             gate=gate,
         )
         self.lost_messages = LostMessages(self.books, self.sender, self.bank, clock)
+        self.outbox = Outbox(self.database, clock, self.folder)
         self.delivery = InboundDelivery(
             self.books,
             self.vault,
-            AtomicFolder(self.folder / "received"),
+            self.outbox,
             RespondingBank("BANKFRPPXXX", None, None, None),
             self.disputed.append,
             clock,
@@ -190,6 +191,7 @@ class GatewayHarness:
             written = await self.database.write(BlockWriter().write, blocks[height:])
             await self.database.write(store_ranges, ranges, written)
         self._indexed_height = len(blocks)
+        await self.outbox.flush()
         return await self.delivery.deliver_settled()
 
     def received_files(self) -> list[bytes]:

@@ -7,7 +7,7 @@ import pytest
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.iso.delivery.atomic_folder import STAGING_DIR, AtomicFolder
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNotice
-from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store import outbox_store
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import parse_single_message
 from tests.unit.services.iso.delivery.gateways import (
@@ -41,7 +41,7 @@ async def test_receiver_returns_same_message_root_after_crash(fake_ledger, tmp_p
         assert root in stored_responses[0]
 
 
-@pytest.mark.parametrize("dies_at", ["stage", "mark_ready", "publish", "mark_delivered"])
+@pytest.mark.parametrize("dies_at", ["stage", "add_entries", "publish", "delete_entries"])
 async def test_message_is_delivered_once_despite_crash(fake_ledger, tmp_path, monkeypatch, dies_at):
     """The bank's system collects the file immediately, and would treat a second file as a second
     payment.
@@ -62,7 +62,7 @@ async def test_message_is_delivered_once_despite_crash(fake_ledger, tmp_path, mo
 
             return call_then_crash
 
-        target = AtomicFolder if hasattr(AtomicFolder, dies_at) else interbank_store
+        target = AtomicFolder if hasattr(AtomicFolder, dies_at) else outbox_store
         with monkeypatch.context() as patch:
             patch.setattr(target, dies_at, crash_after(getattr(target, dies_at)))
             with pytest.raises(SimulatedCrash):
@@ -95,10 +95,10 @@ async def test_staged_message_of_erased_person_is_deleted(fake_ledger, tmp_path,
             raise SimulatedCrash
 
         with monkeypatch.context() as patch:
-            patch.setattr(interbank_store, "mark_ready", crash)
+            patch.setattr(outbox_store, "add_entries", crash)
             with pytest.raises(SimulatedCrash):
                 await birch.index_and_deliver()
-        (staged_file,) = (birch.folder / "received" / STAGING_DIR).iterdir()
+        (staged_file,) = (birch.folder / "received" / STAGING_DIR).glob("*.xml")
         assert "Boulangerie Petit" in staged_file.read_text()
         birch.vault.erase(*birch.vault.search_persons("Boulangerie Petit"))
         birch.start()

@@ -115,7 +115,7 @@ async def test_corrupt_message_does_not_block_its_batch(gateway):
 
 async def test_pending_status_never_appears_after_final_status(gateway, monkeypatch):
     await post_together(gateway, payment_xml(UETR))
-    load_responses, batches = gateway.answers.load_responses, []
+    load_responses, batches = gateway.outbox._loaders["out"], []
 
     async def settle_after_loading(numbers):
         responses = await load_responses(numbers)
@@ -124,7 +124,7 @@ async def test_pending_status_never_appears_after_final_status(gateway, monkeypa
         assert gateway.read_statuses() == {}
         return responses
 
-    monkeypatch.setattr(gateway.answers, "load_responses", settle_after_loading)
+    monkeypatch.setitem(gateway.outbox._loaders, "out", settle_after_loading)
     gateway.now_ms += 60_000
     await gateway.worker.report_overdue()
     await asyncio.gather(*batches)

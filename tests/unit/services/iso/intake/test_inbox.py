@@ -12,6 +12,8 @@ from tallystick.services.db.connections import open_database
 from tallystick.services.iso.intake import inbox, open_files
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.open_files import WriterState, detect_writer
+from tallystick.services.iso.store import message_store
+from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 FIRST, SECOND = make_uetrs(2)
@@ -71,6 +73,22 @@ async def test_open_upload_is_not_read_until_closed(gateway, cut):
         upload.write(text[cut:])
     await process_after(gateway)
     assert (gateway.read_statuses(), remaining_files(gateway)) == (BOTH_PAID, [])
+
+
+@linux_only
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+async def test_recall_waits_for_an_open_file_but_other_payments_do_not(gateway, encoding):
+    recall = sample_document("camt.056.001.08").replace("UTF-8", encoding)
+    with gateway.file.open("w") as upload:
+        await gateway.look()
+        gateway.file.with_name("recall.xml").write_text(recall, encoding)
+        gateway.file.with_name("other.xml").write_text(payment_xml(SECOND))
+        await process_after(gateway, 1)
+        assert (gateway.read_statuses(), gateway.inquiries) == ({SECOND: "ACSC"}, [])
+        upload.write(payment_xml(FIRST))
+    await gateway.look()
+    rows = await gateway.database.read(message_store.read_due_messages, gateway.now_ms, 9)
+    assert [row.name[:8] for row in rows] == ["pacs.008", "camt.056"]
 
 
 @linux_only

@@ -40,14 +40,15 @@ async def store_with_legacy_keys(gateway, text: str) -> None:
 
 def remove_index(connection) -> None:
     """Return the schema to its state before the upgrade."""
-    connection.execute(sql("DROP TABLE iso_legacy_orders"))
+    for table in ("iso_legacy_orders", "iso_outbox", "iso_notified"):
+        connection.execute(sql(f"DROP TABLE {table}"))
     for table in ("iso_messages", "passed_messages"):
         for column in ("end_to_end_token", "reference_token", "transaction_token"):
             connection.execute(sql(f"DROP INDEX {table}_{column}"))
             connection.execute(sql(f"ALTER TABLE {table} DROP COLUMN {column}"))
     for column in ("screened_ms", "delivered_ms"):
         connection.execute(sql(f"ALTER TABLE passed_messages DROP COLUMN {column}"))
-    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'transaction_search'"))
+    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'iso_outbox'"))
     connection.execute(sql("INSERT INTO kept_version VALUES ('iso_gateway'), ('passed1')"))
 
 

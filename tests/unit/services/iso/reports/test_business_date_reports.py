@@ -13,11 +13,9 @@ from tallystick.network.wire.transactions.queues import BusinessDay, SetCalendar
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.queries.periods import local_date
 from tallystick.services.iso.reports.account_reports import Reporter
-from tallystick.services.iso.reports.notifications import Notifier
-from tallystick.services.iso.reports.outbox import FolderOutbox
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger
 from tests.unit.network.iso20022.status_samples import find_texts
-from tests.unit.services.iso.statements import WRITER, ZONE, fetch_pages
+from tests.unit.services.iso.statements import WRITER, ZONE, fetch_pages, write_notifications
 
 MINUTE_MS = 60_000
 TODAY = local_date(FakeLedger().now_ms, ZONE)
@@ -96,11 +94,7 @@ def test_queued_payment_is_pending_only_for_payer(populated_books):
 
 def test_notification_has_business_date(populated_books, tmp_path):
     reporter = Reporter(populated_books.books, BIRCH, WRITER, ZONE)
-    populated_books.run(
-        Notifier(reporter, FolderOutbox(tmp_path / "out"), begin=LedgerPosition(0, 0)).run(
-            once=True
-        )
-    )
-    roots = [etree.parse(file) for file in (tmp_path / "out").glob("*.xml")]
+    files = populated_books.run(write_notifications(reporter, tmp_path, begin=LedgerPosition(0, 0)))
+    roots = list(map(etree.parse, files))
     dates = {root.findtext(".//{*}Ccy"): root.findtext(".//{*}ValDt/{*}Dt") for root in roots}
     assert dates == {"EUR": TODAY.isoformat(), "USD": NEXT.isoformat()}

@@ -8,8 +8,6 @@ from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT, NOTIFICATIO
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.iso.payment.payment_lookup import find_settled_payments
 from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
-from tallystick.services.iso.reports.notifications import Notifier
-from tallystick.services.iso.reports.outbox import FolderOutbox
 from tests.books.ledgers import ALDER, CENTRAL, AccountHolder, FakeLedger
 from tests.books.settlement import shared_settlement_scenario
 from tests.unit.network.iso20022.status_samples import find_texts, validate_xml
@@ -21,6 +19,7 @@ from tests.unit.services.iso.statements import (
     fetch_pages,
     parse_page,
     signed_amount_minor,
+    write_notifications,
 )
 
 __all__ = ["validate_xml"]
@@ -108,13 +107,9 @@ def test_pending_entries_continue_on_further_pages(populated_books):
 def test_each_split_leg_has_own_notification(populated_books, tmp_path: Path):
     alice = shared_settlement_scenario().alice
     reporter = Reporter(populated_books.books, ALDER, WRITER, ZONE)
-    notifier = Notifier(
-        reporter, FolderOutbox(tmp_path / "out"), frozenset({alice.account}), LedgerPosition(0, 0)
-    )
-    populated_books.run(notifier.run(once=True))
-    files = [
-        parse_page(ReportFile("", path.read_bytes())) for path in (tmp_path / "out").glob("*.xml")
-    ]
+    accounts, begin = frozenset({alice.account}), LedgerPosition(0, 0)
+    paths = populated_books.run(write_notifications(reporter, tmp_path, accounts, begin))
+    files = [parse_page(ReportFile("", path.read_bytes())) for path in paths]
     notified = [minor for page in files if page.currency == "USD" for minor in page.moved]
     assert sorted(notified) == sorted(usd_pages(populated_books, alice)[0].moved)
     assert {-90_00, -10_00} < set(notified)

@@ -2,12 +2,8 @@
 empties the directory.
 """
 
-import asyncio
 import shutil
 from collections import Counter
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from functools import partial
 from pathlib import Path
 
 import pytest
@@ -18,12 +14,15 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.iso.delivery.atomic_folder import STAGING_DIR, AtomicFolder
-from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
-from tallystick.services.iso.reports.notifications import Notifier
-from tallystick.services.iso.reports.outbox import POSITION_FILE, FolderOutbox
+from tallystick.services.iso.reports import notifications
+from tallystick.services.iso.reports import outbox as notification_outbox
+from tallystick.services.iso.reports.account_reports import Reporter
+from tallystick.services.iso.reports.legacy_output import take_over_output
+from tallystick.services.iso.store.tables import NOTIFIED
 from tests.books.ledgers import ALDER, FakeLedger
 from tests.books.statement_scenario import build_statement_scenario
 from tests.unit.services.books.queries.conftest import PopulatedBooks
+from tests.unit.services.iso.statements import open_notifier, write_notifications
 
 START_POSITION = LedgerPosition(0, 0)
 
@@ -36,145 +35,126 @@ class SimulatedCrash(Exception):
     """Raised to simulate SIGKILL."""
 
 
-class FolderConsumer:
-    """A consumer that removes files as soon as they appear."""
-
-    def __init__(self, folder: Path) -> None:
-        self._folder = folder
-        self.consumed: Counter[str] = Counter()
-
-    def consume(self) -> None:
-        for file in self._folder.glob("*.xml"):
-            assert file.read_text().endswith("whole")
-            self.consumed[file.name] += 1
-            file.unlink()
+@pytest.fixture
+def reporter(populated_books: PopulatedBooks) -> Reporter:
+    return Reporter(populated_books.books, ALDER, RespondingBank("BANKDEFF", None, None, None), UTC)
 
 
-def make_batches() -> list[tuple[list[ReportFile], LedgerPosition]]:
-    """Return three batches: one with several notifications, one with none, and one with a single
-    one.
-    """
-
-    def make_file(height: int, index: int) -> ReportFile:
-        return ReportFile(f"054-{height}-{index}-abcdef", b"whole")
-
-    return [
-        ([make_file(9, 1), make_file(9, 2), make_file(10, 0)], LedgerPosition(10, 7)),
-        ([], LedgerPosition(12, 0)),
-        ([make_file(13, 0)], LedgerPosition(13, 0)),
-    ]
+@pytest.fixture
+def all_files(populated_books, reporter, tmp_path) -> dict[str, bytes]:
+    """The notifications of the whole ledger, by file name."""
+    files = populated_books.run(
+        write_notifications(reporter, tmp_path / "all", begin=START_POSITION)
+    )
+    return {file.name: file.read_bytes() for file in files}
 
 
-async def write_batches(outbox: FolderOutbox) -> None:
-    """Write the batches to the outbox as a notifier would."""
-    position = await outbox.position() or START_POSITION
-    for files, until in make_batches():
-        if until > position:
-            await outbox.publish(files, until)
+def consume(folder: Path) -> list[str]:
+    files = list(folder.glob("booked/*.xml"))
+    for file in files:
+        file.unlink()
+    return [file.name for file in files]
 
 
-class CrashingFolder(AtomicFolder):
-    """A directory that crashes before a chosen step, and runs the reader before every step."""
+@pytest.mark.parametrize("removed", [None, ".", STAGING_DIR])
+@pytest.mark.parametrize("step", ["stage", "publish"])
+def test_crash_loses_no_notification_and_repeats_none_in_an_intact_folder(
+    populated_books, reporter, all_files, tmp_path, monkeypatch, step, removed
+):
+    original = getattr(AtomicFolder, step)
 
-    def __init__(self, path: Path, death: int, reader: FolderConsumer) -> None:
-        super().__init__(path)
-        self._steps_left = death
-        self._reader = reader
+    def crash_halfway(folder, files):
+        half = list(files)[: len(files) // 2]
+        original(folder, {name: files[name] for name in half} if step == "stage" else half)
+        raise SimulatedCrash
 
-    def count_step(self) -> None:
-        self._reader.consume()
-        self._steps_left -= 1
-        if self._steps_left < 0:
-            raise SimulatedCrash
-
-    def stage(self, files: Mapping[str, bytes]) -> None:
-        for name, content in files.items():
-            self.count_step()
-            super().stage({name: content})
-        self.count_step()
-
-    def publish(self, names: Sequence[str]) -> None:
-        for name in names:
-            self.count_step()
-            super().publish([name])
-        self.count_step()
+    monkeypatch.setattr(AtomicFolder, step, crash_halfway)
+    with pytest.raises(SimulatedCrash):
+        populated_books.run(write_notifications(reporter, tmp_path, begin=START_POSITION))
+    monkeypatch.undo()
+    names = consume(tmp_path)
+    if removed:
+        shutil.rmtree(tmp_path / "booked" / removed)
+    populated_books.run(write_notifications(reporter, tmp_path, is_new=False, now_ms=60_000))
+    names += consume(tmp_path)
+    assert set(names) == all_files.keys()
+    assert removed or len(names) == len(all_files)
+    assert not list((tmp_path / "booked").rglob("*.xml"))
 
 
-def test_crash_at_any_step_notifies_exactly_once(tmp_path: Path) -> None:
-    crashes = 0
-    expected = {file.name for files, _ in make_batches() for file in files}
-    for first_crash in range(14):
-        folder, second_crash = tmp_path / str(first_crash), 5 * first_crash % 7
-        reader = FolderConsumer(folder)
-        for crash_step in (first_crash, second_crash):
-            folder_factory = partial(CrashingFolder, death=crash_step, reader=reader)
+def test_fetched_notifications_equal_the_files_and_wait_for_a_slow_hub(
+    populated_books, reporter, all_files, monkeypatch
+):
+    monkeypatch.setattr(notifications, "LIMIT_MAX", 4)
+    monkeypatch.setattr(notifications, "ENTRIES_PER_BATCH", 8)
+    monkeypatch.setattr(notification_outbox, "UNACKNOWLEDGED_MAX", 3)
+
+    async def fetch_all():
+        notifier, outbox = await open_notifier(reporter, None, begin=START_POSITION)
+        fetched, pauses, has_more = [], 0, True
+        while has_more:
             try:
-                asyncio.run(write_batches(FolderOutbox(folder, folder_factory)))
-            except SimulatedCrash:
-                crashes += 1
-        asyncio.run(write_batches(FolderOutbox(folder)))
-        reader.consume()
-        assert reader.consumed == dict.fromkeys(expected, 1), (first_crash, second_crash)
-        assert list((folder / STAGING_DIR).iterdir()) == []
-    assert crashes > 14
+                has_more = await notifier.step()
+                if has_more:
+                    continue
+            except OperationalError:
+                pauses += 1
+            contents = await outbox.fetch(None, 500)
+            fetched += [(entry.file_name, content) for entry, content in contents.items()]
+            await outbox.acknowledge([entry.id for entry in contents])
+        return fetched, pauses
+
+    fetched, pauses = populated_books.run(fetch_all())
+    assert sorted(fetched) == sorted(all_files.items())
+    assert pauses > 1
 
 
-@pytest.mark.parametrize("removed", [".", STAGING_DIR])
-def test_removing_folder_while_stopped_loses_no_notification(tmp_path: Path, removed: str) -> None:
-    expected = {file.name for files, _ in make_batches() for file in files}
-    for crash_step in range(14):
-        folder = tmp_path / str(crash_step) / "booked"
-        reader = FolderConsumer(folder)
-        asyncio.run(FolderOutbox(folder).publish((), LedgerPosition(8, 0)))
-        with suppress(SimulatedCrash):
-            folder_factory = partial(CrashingFolder, death=crash_step, reader=reader)
-            asyncio.run(write_batches(FolderOutbox(folder, folder_factory)))
-        reader.consume()
-        shutil.rmtree(folder / removed)
-        assert asyncio.run(FolderOutbox(folder).position()) is not None
-        asyncio.run(write_batches(FolderOutbox(folder)))
-        reader.consume()
-        assert set(reader.consumed) == expected, crash_step
-    assert reader.consumed == dict.fromkeys(expected, 1), "no duplicates after a clean stop"
+def test_superseded_instance_adds_no_notification(populated_books, reporter, all_files, tmp_path):
+    async def resume_after_takeover():
+        frozen, _ = await open_notifier(reporter, tmp_path / "frozen", begin=START_POSITION)
+        await frozen.start()
+        await frozen.start()
+        files = await write_notifications(reporter, tmp_path / "successor", is_new=False)
+        assert len(files) == len(all_files)
+        with pytest.raises(OperationalError, match="another instance"):
+            await frozen.step()
+        await frozen.run(once=True)
+
+    populated_books.run(resume_after_takeover())
+    assert consume(tmp_path / "frozen") == []
 
 
-def test_legacy_position_file_is_migrated_at_startup(tmp_path: Path) -> None:
-    folder = tmp_path / "booked"
-    (folder / STAGING_DIR).mkdir(parents=True)
-    (folder / POSITION_FILE).write_text("10-7\n")
-    assert asyncio.run(FolderOutbox(folder).position()) == LedgerPosition(10, 7)
-    shutil.rmtree(folder)
-    assert asyncio.run(FolderOutbox(folder).position()) == LedgerPosition(10, 7)
+def test_block_without_notification_saves_no_position(populated_books, reporter, tmp_path):
+    populated_books.run(write_notifications(reporter, tmp_path, frozenset(), START_POSITION))
+    database = populated_books.books.database
+    rows = populated_books.run(database.read(lambda db: db.execute(NOTIFIED.select()).all()))
+    assert [row.position for row in rows] == [START_POSITION.position]
 
 
-def test_uncommitted_staged_file_is_deleted_at_startup(tmp_path: Path) -> None:
-    """The file may name a person who has since been erased."""
-    AtomicFolder(tmp_path).stage({"054-13-0-5a10c9.xml": b"Erika Mustermann"})
-    asyncio.run(FolderOutbox(tmp_path).position())
-    assert list(tmp_path.rglob("*.xml")) == []
-
-
-def test_unusable_folder_gives_clear_error(tmp_path: Path) -> None:
-    (tmp_path / "out").write_text("a file")
-    with pytest.raises(OperationalError, match=r"out.*: (Not a directory|File exists)"):
-        asyncio.run(FolderOutbox(tmp_path / "out").position())
-    (tmp_path / POSITION_FILE).write_text("the last one")
+def test_position_files_of_an_earlier_release_are_taken_over_once(
+    populated_books, reporter, all_files, tmp_path
+):
+    """An instance with an empty folder has started first, at the latest block."""
+    names = sorted(all_files, key=notification_outbox.parse_place)
+    staged = notification_outbox.parse_place(names[9])
+    AtomicFolder(tmp_path / "booked").stage({name: all_files[name] for name in names[9:12]})
+    (tmp_path / "booked" / ".notifications").write_text(f"{staged}\n")
+    (tmp_path / ".booked-position").write_text("1-0\n")
+    assert populated_books.run(write_notifications(reporter, tmp_path / "empty")) == []
+    later = [name for name in names if notification_outbox.parse_place(name) > staged]
+    for expected in ({names[9], *later}, set()):
+        populated_books.run(take_over_output(populated_books.books.database, tmp_path, 1))
+        populated_books.run(write_notifications(reporter, tmp_path, is_new=False))
+        assert sorted(consume(tmp_path)) == sorted(expected)
+    (tmp_path / "booked" / ".notifications").write_text("the last one")
     with pytest.raises(OperationalError, match="does not contain a position such as 48210-17"):
-        asyncio.run(FolderOutbox(tmp_path).position())
-
-
-def make_notifier(
-    populated: PopulatedBooks, folder: Path, begin: LedgerPosition | None = START_POSITION
-) -> Notifier:
-    reporter = Reporter(populated.books, ALDER, RespondingBank("BANKDEFF", None, None, None), UTC)
-    return Notifier(reporter, FolderOutbox(folder), begin=begin)
+        populated_books.run(take_over_output(populated_books.books.database, tmp_path, 1))
 
 
 def test_each_bank_entry_gets_one_notification(
-    populated_books: PopulatedBooks, tmp_path: Path, shared_vectors: Path
+    populated_books: PopulatedBooks, reporter: Reporter, tmp_path: Path, shared_vectors: Path
 ) -> None:
-    populated_books.run(make_notifier(populated_books, tmp_path).run(once=True))
-    files = sorted(tmp_path.glob("*.xml"))
+    files = populated_books.run(write_notifications(reporter, tmp_path, begin=START_POSITION))
     notified: Counter[tuple[str, str, int]] = Counter()
     for file in files:
         root = etree.fromstring(file.read_bytes())
@@ -192,9 +172,6 @@ def test_each_bank_entry_gets_one_notification(
     assert notified == Counter((account.hex(), asset, minor) for _, account, asset, minor in booked)
     assert len(files) > 30
 
-    populated_books.run(make_notifier(populated_books, tmp_path).run(once=True))
-    assert sorted(tmp_path.glob("*.xml")) == files, "a restart tells nothing again"
-
     folder = shared_vectors / "iso20022" / "xsd"
     if not folder.is_dir():
         pytest.skip(f"no published schemas at {folder}")
@@ -203,20 +180,11 @@ def test_each_bank_entry_gets_one_notification(
         assert schema.validate(etree.parse(file)), schema.error_log
 
 
-def test_new_folder_starts_at_current_position(
-    populated_books: PopulatedBooks, tmp_path: Path
-) -> None:
-    populated_books.run(make_notifier(populated_books, tmp_path, begin=None).run(once=True))
-    assert list(tmp_path.glob("*.xml")) == []
-    assert (tmp_path / POSITION_FILE).read_text().startswith(f"{len(fake_ledger().blocks)}-")
-
-
-def test_only_selected_accounts_are_notified(
-    populated_books: PopulatedBooks, tmp_path: Path
-) -> None:
+def test_only_selected_accounts_are_notified(populated_books, reporter, tmp_path: Path) -> None:
     alice = build_statement_scenario().alice.account
-    filtered = make_notifier(populated_books, tmp_path)
-    filtered.accounts = frozenset({alice})
-    populated_books.run(filtered.run(once=True))
-    count = sum(account == alice for _, account, *_ in build_statement_scenario().bookings)
-    assert len(list(tmp_path.glob("*.xml"))) == count
+    files = populated_books.run(
+        write_notifications(reporter, tmp_path, frozenset({alice}), START_POSITION)
+    )
+    assert len(files) == sum(
+        account == alice for _, account, *_ in build_statement_scenario().bookings
+    )

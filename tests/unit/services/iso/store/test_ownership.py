@@ -1,4 +1,4 @@
-"""A store belongs to one bank and to one running gateway of that bank."""
+"""A store belongs to one bank and to one paying account."""
 
 import pytest
 
@@ -9,6 +9,7 @@ from tallystick.services.db.connections import open_database
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.store import message_store, store_ownership
 from tallystick.services.iso.store.store_ownership import LEASE_MS
+from tallystick.services.iso.store.tables import GATEWAY
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 A, B, A_SECOND = Identity(1, b"a" * 20), Identity(2, b"b" * 20), Identity(1, b"s" * 20)
@@ -39,13 +40,15 @@ async def store_legacy_payment(gateway, identity: Identity, uetr: str) -> None:
     await gateway.database.write_durably(message_store.store_signed, {row.number: encode(transfer)})
 
 
-async def test_second_gateway_cannot_acquire_store_until_lease_expires(gateway):
+async def test_store_is_refused_while_an_earlier_release_holds_its_lease(gateway):
     await acquire_store(gateway, A)
-    await acquire_store(gateway, A)
-    with pytest.raises(OperationalError, match="another gateway is using"):
-        await acquire_store(gateway, A, b"there", LEASE_MS - 1)
-    await acquire_store(gateway, A, b"there", LEASE_MS)
-    assert not await gateway.database.write(store_ownership.renew, b"here", NOW_MS)
+    await acquire_store(gateway, A, b"there")
+    lease = GATEWAY.update().values(holder=b"here", renewed_ms=NOW_MS)
+    for holder, after_ms in (b"here", 0), (b"there", LEASE_MS):
+        await gateway.database.write(lambda connection: connection.execute(lease))
+        with pytest.raises(OperationalError, match="earlier release is using"):
+            await acquire_store(gateway, A, b"there", LEASE_MS - 1)
+        await acquire_store(gateway, A, holder, after_ms)
 
 
 async def test_gateway_account_can_change_only_without_pending_messages(gateway):

@@ -1,0 +1,160 @@
+"""Runs one instance of the gateway: its locks, its tasks and its shutdown.
+
+On PostgreSQL, every instance accepts and pays messages, and a lease selects the one that follows
+the ledger for the outbox. SQLite serves one instance, which a lock file ensures.
+"""
+
+import asyncio
+import fcntl
+import os
+import socket
+from collections.abc import Coroutine, Iterable, Iterator
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+from typing import Final
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.ids import AccountId
+from tallystick.server.http.https_server import ApiServer
+from tallystick.services.books.config import BooksConfig, database_url
+from tallystick.services.db.connections import Database, SqliteDatabase, open_database
+from tallystick.services.db.leases import Lease
+from tallystick.services.iso.config import IsoConfig
+from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
+from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.delivery.outbox import Outbox
+from tallystick.services.iso.identity import resolve_identity
+from tallystick.services.iso.intake.inbox import Inbox
+from tallystick.services.iso.intake.ordered_returns import OrderedReturns
+from tallystick.services.iso.monitor import Monitor
+from tallystick.services.iso.payment.network_rules import NetworkRules
+from tallystick.services.iso.payment.pending_watch import PendingWatch
+from tallystick.services.iso.reports.notifications import Notifier
+from tallystick.services.iso.store import store_ownership
+from tallystick.services.iso.store.message_index import MessageIndexer
+from tallystick.services.iso.worker import GatewayWorker
+from tallystick.services.personal_data.vault import Vault, open_vault
+from tallystick.wallet.client import Wallet
+
+LOCK_FILE: Final = ".hub.lock"
+"""The lock file that keeps a second instance from using the same folder."""
+CACHE_KB: Final = 2 * 1024
+"""Size of SQLite's page cache. Messages are written once and in order, so a larger cache would only
+keep finished messages in memory.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class RunningGateway:
+    """The long-running components of a gateway instance."""
+
+    worker: GatewayWorker
+    inbox: Inbox
+    delivery: InboundDelivery | None
+    notifier: Notifier | None
+    server: ApiServer
+    monitor: Monitor
+    rules: NetworkRules
+    pending: PendingWatch
+    lost_messages: LostMessages | None
+    indexer: MessageIndexer
+    returns: OrderedReturns
+    outbox: Outbox
+    lease: Lease | None
+
+    async def run(self) -> None:
+        """Run until cancelled or a task fails, and then drain."""
+        components = self.worker, self.inbox, self.monitor, self.rules, self.pending, self.outbox
+        work = asyncio.create_task(_run_together(component.run() for component in components))
+        jobs = asyncio.create_task(
+            self._run_jobs() if self.lease is None else self.lease.run_while_held(self._run_jobs)
+        )
+        try:
+            await asyncio.wait([work, jobs], return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            self.worker.begin_draining()
+            jobs.cancel()
+            await self.server.stop()  # before `work` ends, because running requests depend on it
+            await self.worker.finish_batches()
+            await _stop_tasks([work, jobs])
+
+    async def _run_jobs(self) -> None:
+        """Run the jobs that one instance does for all."""
+        jobs = self.delivery, self.notifier, self.lost_messages, self.indexer, self.returns
+        await _run_together(job.run() for job in jobs if job is not None)
+
+
+async def _run_together(jobs: Iterable[Coroutine[object, object, None]]) -> None:
+    """Run jobs until one ends, and raise its error."""
+    tasks = [asyncio.create_task(job) for job in jobs]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await _stop_tasks(tasks)
+
+
+async def _stop_tasks(tasks: list[asyncio.Task[None]]) -> None:
+    for task in tasks:
+        if not task.cancelling():
+            task.cancel()
+    for result in await asyncio.gather(*tasks, return_exceptions=True):
+        if isinstance(result, Exception):
+            raise result
+
+
+def open_store(
+    stack: AsyncExitStack, config: IsoConfig, settings: BooksConfig
+) -> tuple[Vault, Database]:
+    """Lock the folder and open the bank's store. `stack` closes them."""
+    config.folder.mkdir(parents=True, exist_ok=True)
+    message = (
+        f"another gateway is using {config.folder}; stop it first, or give each instance its own "
+        "`folder`"
+    )
+    stack.enter_context(_lock_file(config.folder / LOCK_FILE, message))
+    vault = open_vault(settings, config.books)
+    stack.callback(vault.close)
+    # Never use a replica: one that lags would wrongly show messages as new or unsigned.
+    url = database_url(settings, config.books.parent.resolve())
+    database = open_database(url, cache_kb=CACHE_KB)
+    if isinstance(database, SqliteDatabase) and database.path.parent.is_dir():
+        message = (
+            f"another gateway is using the store {database.path}; stop it first. Several instances "
+            "require PostgreSQL"
+        )
+        stack.enter_context(_lock_file(database.path.resolve().with_suffix(LOCK_FILE), message))
+    stack.push_async_callback(database.close)
+    return vault, database
+
+
+async def bind_store(config: IsoConfig, database: Database, wallet: Wallet) -> int:
+    """Determine the gateway's bank and account, bind the store and the wallet to them, and return
+    the bank's id.
+    """
+    configured_account = AccountId(bytes.fromhex(config.account)) if config.account else None
+    stored_identity = await database.read(store_ownership.owner)
+    identity = await resolve_identity(wallet, configured_account, stored_identity)
+    wallet.own_account = identity.account
+    location = socket.gethostname().encode() + b"\0" + bytes(config.folder.resolve())
+    banks = (participant.id for participant in wallet.banks if participant.id != identity.bank)
+    other_root_accounts = {wallet.terms.root_account(bank) for bank in banks}
+    await database.write_durably(
+        store_ownership.acquire, identity, other_root_accounts, sha256(location).digest(), unix_ms()
+    )
+    return identity.bank
+
+
+@contextmanager
+def _lock_file(file: Path, message: str) -> Iterator[None]:
+    """Lock a file, raising `OperationalError` with `message` if another process holds the lock."""
+    handle = os.open(file, os.O_RDONLY | os.O_CREAT | os.O_CLOEXEC, 0o640)
+    try:
+        fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        yield
+    except BlockingIOError:
+        raise OperationalError(message) from None
+    finally:
+        os.close(handle)

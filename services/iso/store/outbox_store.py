@@ -1,0 +1,141 @@
+"""Database operations on the outbox. Functions take a connection as their first argument.
+
+Consumers select the rows that remain instead of following a cursor, because concurrent writers
+commit their numbers out of order.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Final, Literal, NamedTuple
+
+from sqlalchemy import ColumnElement, Connection, delete, exists, func, select, update
+from sqlalchemy.dialects import postgresql, sqlite
+
+from tallystick.services.iso.store.interbank_store import State
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.tables import OUTBOX
+from tallystick.services.personal_data.person_keys import batched
+
+Kind = Literal["out", "received", "booked"]
+"""Responses, messages from other banks, and notifications. Each is also the name of a folder."""
+KINDS: Final[tuple[Kind, ...]] = ("out", "received", "booked")
+
+
+class OutboxEntry(NamedTuple):
+    """A reference to a message for the payment hub. The content is loaded when it is delivered, so
+    that it follows erasure and screening.
+    """
+
+    kind: Kind
+    name: str
+    """Derived from the message, so that it is the same after a failover or a restore."""
+    source: bytes
+    """The number of the answered message, the key of the interbank message, or the ledger position.
+    With `sealed`, the id of the data subject.
+    """
+    sealed: bytes | None = None
+    """The encrypted rejection of a whole file, which has no stored message."""
+    added_ms: int = 0
+    staged_in: str | None = None
+
+    @property
+    def id(self) -> str:
+        """The id by which the payment hub deduplicates and acknowledges the message."""
+        return f"{self.kind}/{self.name}"
+
+    @property
+    def file_name(self) -> str:
+        return f"{self.name}.xml"
+
+
+def add_entries(
+    connection: Connection,
+    entries: Iterable[OutboxEntry],
+    now_ms: int,
+    due_ms: int = 0,
+    staged_in: str | None = None,
+) -> None:
+    """Add entries. One that is still unacknowledged keeps its place in the order."""
+    values = {"added_ms": now_ms, "due_ms": due_ms, "staged_in": staged_in}
+    rows = {
+        entry.id: dict(
+            values, id=entry.id, kind=entry.kind, source=entry.source, sealed=entry.sealed
+        )
+        for entry in entries
+    }
+    if rows:
+        dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
+        statement = dialect.insert(OUTBOX)
+        changes = {
+            name: statement.excluded[name] for name in ("source", "sealed", "due_ms", "staged_in")
+        }
+        upsert = statement.on_conflict_do_update(index_elements=["id"], set_=changes)
+        connection.execute(upsert, list(rows.values()))
+
+
+def list_due_entries(
+    connection: Connection, kinds: Collection[Kind], now_ms: int, limit: int, claim_ms: int = 0
+) -> list[OutboxEntry]:
+    """Return the oldest unclaimed entries. With `claim_ms`, hide them for that long."""
+    conditions = OUTBOX.c.kind.in_(kinds), OUTBOX.c.due_ms <= now_ms
+    entries = _read_entries(connection, *conditions, limit=limit, should_lock=claim_ms > 0)
+    if claim_ms and entries:
+        postpone_entries(connection, [entry.id for entry in entries], now_ms + claim_ms)
+    return entries
+
+
+def postpone_entries(connection: Connection, ids: Sequence[str], due_ms: int) -> None:
+    """Hide up to 500 entries until `due_ms`."""
+    connection.execute(update(OUTBOX).where(OUTBOX.c.id.in_(ids)).values(due_ms=due_ms))
+
+
+def list_staged_entries(connection: Connection, kind: Kind, folder_id: str) -> list[OutboxEntry]:
+    """Return the entries whose files were staged in this folder."""
+    return _read_entries(connection, OUTBOX.c.kind == kind, OUTBOX.c.staged_in == folder_id)
+
+
+def lock_entries(connection: Connection, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
+    """Lock and return those of up to 500 entries that remain and that no other transaction has."""
+    ids = [entry.id for entry in entries]
+    return _read_entries(connection, OUTBOX.c.id.in_(ids), should_lock=True)
+
+
+def delete_entries(connection: Connection, ids: Iterable[str]) -> int:
+    """Delete entries and return their count. An incoming message that has not been offered stays,
+    for example after a restore.
+    """
+    is_unoffered = exists().where(
+        PASSED.c.key == OUTBOX.c.source, PASSED.c.state == int(State.QUEUED)
+    )
+    statement = delete(OUTBOX).where(~is_unoffered)
+    return sum(
+        connection.execute(statement.where(OUTBOX.c.id.in_(batch))).rowcount
+        for batch in batched(ids)
+    )
+
+
+def has_more_entries_than(connection: Connection, count: int, kind: Kind) -> bool:
+    """Return whether more than `count` entries of a kind are unacknowledged."""
+    query = select(OUTBOX.c.number).filter_by(kind=kind).offset(count).limit(1)
+    return connection.scalar(query) is not None
+
+
+def read_backlog(connection: Connection) -> tuple[int, int | None]:
+    """Return the number of entries, and when the oldest was added."""
+    row = connection.execute(select(func.count(), func.min(OUTBOX.c.added_ms))).one()
+    return row[0], row[1]
+
+
+def _read_entries(
+    connection: Connection,
+    *conditions: ColumnElement[bool],
+    limit: int | None = None,
+    should_lock: bool = False,
+) -> list[OutboxEntry]:
+    query = select(OUTBOX).where(*conditions).order_by(OUTBOX.c.number).limit(limit)
+    rows = connection.execute(query.with_for_update(skip_locked=True) if should_lock else query)
+    return [
+        OutboxEntry(
+            row.kind, row.id.partition("/")[2], row.source, row.sealed, row.added_ms, row.staged_in
+        )
+        for row in rows
+    ]

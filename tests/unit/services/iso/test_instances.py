@@ -1,0 +1,213 @@
+"""Two gateway instances share one PostgreSQL database. Each message gets one final response,
+whichever instance crashes, stalls or resumes.
+"""
+
+import asyncio
+import shutil
+import threading
+
+import pytest
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db.connections import open_database
+from tallystick.services.iso import worker
+from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
+from tallystick.services.iso.delivery.outbox import FOLDER_CLAIM_MS
+from tallystick.services.iso.identity import Identity
+from tallystick.services.iso.intake import duplicates, file_intake
+from tallystick.services.iso.messages.payment_status import gateway_rejection_status
+from tallystick.services.iso.store import message_store, outbox_store, store_ownership
+from tests.unit.network.iso20022.samples import UETR, sample_document
+from tests.unit.services.iso.harness import GatewayHarness, Killed, make_uetrs, payment_xml
+
+IDENTITY = Identity(1, b"a" * 20)
+UETRS = make_uetrs(4)
+PAYMENTS = [payment_xml(uetr) for uetr in UETRS]
+ALL_SETTLED = dict.fromkeys(UETRS, "ACSC")
+
+
+@pytest.fixture
+async def instances(tmp_path, server, monkeypatch):
+    monkeypatch.setattr(file_intake, "MESSAGES_PER_TRANSACTION", 2)
+    monkeypatch.setattr(duplicates, "POLL_S", 0.01)
+    url = server.create_database()
+    pair = [GatewayHarness(tmp_path / name, open_database(url)) for name in ("first", "second")]
+    for instance in pair:
+        instance.keys_folder, instance.shared_account = tmp_path, IDENTITY.account
+        await instance.start()
+        await instance.database.write(store_ownership.acquire, IDENTITY, (), b"", 0)
+    yield pair
+    for instance in pair:
+        instance.vault.close()
+        await instance.database.close()
+
+
+async def work(instance, after_ms=0):
+    instance.now_ms += after_ms
+    while rows := await instance.worker._read_due_messages():
+        await instance.worker._process_batch(rows)
+    await instance.outbox.flush()
+
+
+async def start_stalled_upload(instance, texts):
+    """Start to read a file that stalls after its first two messages, until the event is set."""
+    resume, stalled = threading.Event(), threading.Event()
+    store_batch = instance.intake._store_batch
+
+    async def store_then_stall(*arguments):
+        result = await store_batch(*arguments)
+        stalled.set()
+        await asyncio.to_thread(resume.wait, 120)
+        return result
+
+    instance.intake._store_batch = store_then_stall
+    task = asyncio.create_task(instance.take(*texts))
+    assert await asyncio.to_thread(stalled.wait, 120)
+    return task, resume
+
+
+async def test_racing_instances_store_pay_and_answer_each_message_once(instances):
+    requests = [
+        item.intake.ingest_request(text.encode()) for text in PAYMENTS for item in instances
+    ]
+    results = await asyncio.gather(*requests)
+    assert sum(result.new for result in results) == sum(len(item.repeated) for item in results) == 4
+    await asyncio.gather(*(work(instance, worker.CLAIM_MS) for instance in instances))
+    first, second = instances
+    assert len(first.payments.paid + second.payments.paid) == 4
+    assert len(first.read_statuses()) + len(second.read_statuses()) == 4
+    assert first.read_statuses() | second.read_statuses() == ALL_SETTLED
+
+
+async def test_frozen_instance_loses_its_claim_and_changes_nothing_when_it_resumes(instances):
+    frozen, second = instances
+    result = await frozen.intake.ingest_request(PAYMENTS[0].encode())
+    assert await second.worker._read_due_messages() == [], "reserved for the waiting request"
+    frozen.worker.wake(result.numbers)
+    (row,) = await frozen.worker._read_due_messages()
+    await frozen.database.write(
+        message_store.renew_claims, [row.number], frozen.now_ms + 2 * worker.CLAIM_MS
+    )
+    await work(second, worker.CLAIM_MS)
+    assert second.read_statuses() == {}
+    await work(second, worker.CLAIM_MS)
+    assert second.read_statuses() == {UETRS[0]: "ACSC"}
+
+    assert await frozen.database.write(message_store.store_signed, {row.number: b"late"})
+    await frozen.worker.report_pending([row])
+    frozen.payments.verdict = lambda *_: gateway_rejection_status("AB03", "Too late.")
+    await frozen.worker._process_batch([row])
+    await frozen.database.write(message_store.delete_open_message, row)
+    assert frozen.read_statuses() == {}
+    assert b"ACSC" in (await frozen.answers.read_contents([row.number]))[0]
+
+
+async def test_payment_whose_customer_check_was_lost_is_not_signed(instances):
+    first, _ = instances
+    await first.take(PAYMENTS[0])
+    (row,) = await first.worker._read_due_messages()
+    refused = await first.database.write(message_store.store_signed, {row.number: b"x"}, [row.key])
+    assert refused == {row.number}
+
+
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [
+        (AtomicFolder, "stage"),
+        (outbox_store, "add_entries"),
+        (AtomicFolder, "publish"),
+        (outbox_store, "delete_entries"),
+    ],
+)
+async def test_other_instance_answers_after_a_crash_that_loses_the_disk(
+    instances, monkeypatch, owner, step
+):
+    def crash(*_):
+        raise Killed
+
+    first, second = instances
+    await first.take(*PAYMENTS)
+    with monkeypatch.context() as patch:
+        patch.setattr(owner, step, crash)
+        with pytest.raises(Killed):
+            await work(first)
+    shutil.rmtree(first.folder)
+    await work(second, max(FOLDER_CLAIM_MS, worker.CLAIM_MS))
+    assert second.read_statuses() == ALL_SETTLED
+    assert await second.database.read(outbox_store.read_backlog) == (0, None)
+
+
+async def test_starting_instance_leaves_a_file_alone_and_a_recall_waits_for_it(instances):
+    first, second = instances
+    second.intake._duplicates._stall_s = 120
+    upload, resume = await start_stalled_upload(first, [payment_xml(UETR), *PAYMENTS])
+    await second.intake.begin()
+    recall = asyncio.create_task(second.take(sample_document("camt.056.001.08")))
+    await asyncio.wait([recall], timeout=0.3)
+    assert not recall.done()
+    resume.set()
+    assert [(await upload).new, (await recall).new] == [5, 1]
+
+
+async def test_stalled_file_is_taken_over_and_never_paid_in_part(instances):
+    frozen, second = instances
+    second.intake._duplicates._stall_s = 0
+    upload, resume = await start_stalled_upload(frozen, PAYMENTS)
+    assert (await second.take(PAYMENTS[0])).new == 1
+    resume.set()
+    with pytest.raises(message_store.FileIncomplete):
+        await upload
+    assert (await second.database.read(message_store.read_backlog))[0] == 1
+    assert (await frozen.take(*PAYMENTS)).new == 3
+    await work(second)
+    assert second.read_statuses() == ALL_SETTLED
+
+
+async def test_instance_of_a_former_account_claims_nothing(instances):
+    first, second = instances
+    await second.database.write(store_ownership.acquire, Identity(1, b"b" * 20), (), b"", 0)
+    await first.take(PAYMENTS[0])
+    assert await first.worker._read_due_messages() == []
+
+
+async def test_impaired_or_draining_instance_leaves_messages_to_the_other(instances):
+    first, second = instances
+    await first.take(PAYMENTS[0])
+    first.worker.is_cut_off = True
+    second.worker.begin_draining()
+    assert await first.worker._read_due_messages() == await second.worker._read_due_messages() == []
+    await work(first, worker.CLAIM_MS)
+    assert first.read_statuses() == {UETRS[0]: "ACSC"}
+
+
+async def test_outbox_offers_current_responses_on_any_instance_until_acknowledged(instances):
+    first, second = instances
+    for instance in instances:
+        instance.vault.close()
+        instance.uses_folders = False
+        await instance.start()
+    waiting = asyncio.create_task(second.outbox.fetch(None, 10, wait_s=120))
+    await first.take(*PAYMENTS[:2])
+    await first.worker.report_pending(
+        await first.database.read(message_store.read_open_messages, [1, 2])
+    )
+    assert [b"PDNG" in content for content in (await waiting).values()] == [True, True]
+    await work(first)
+    offered = await second.outbox.fetch(None, 2)
+    assert [b"ACSC" in content for content in offered.values()] == [True, True]
+    (claimed,) = await first.outbox.fetch("out", 1, claim_ms=5_000)
+    (other,) = await second.outbox.fetch(None, 10)
+    assert [claimed, other] == list(offered)
+    assert [await second.outbox.acknowledge([other.id]) for _ in range(2)] == [1, 0]
+    first.now_ms += 5_000
+    assert list(await first.outbox.fetch(None, 10)) == [claimed]
+    first.vault.erase(*first.vault.search_persons("Boulangerie Petit"))
+    assert await first.outbox.fetch(None, 10) == {}
+    assert await first.database.read(outbox_store.read_backlog) == (0, None)
+
+    first.intake.is_paused = True
+    with pytest.raises(OperationalError, match="outbox is full"):
+        await first.take(PAYMENTS[2])
+    (second.folder / "in" / "day.xml").write_text("<Document>no ISO 20022</Document>")
+    await second.look()
+    assert [b"day.xml" in text for text in (await first.outbox.fetch(None, 10)).values()] == [True]
