@@ -101,6 +101,7 @@ nav:
       - operations/confidential-networks.md
       - operations/admit-and-suspend-banks.md
       - operations/validators.md
+      - operations/certificates-and-addresses.md
       - operations/authentication.md
       - operations/keys.md
       - guides/delegate-and-limit-keys.md

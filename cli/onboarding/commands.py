@@ -22,7 +22,7 @@ from tallystick.cli.operator_support.options import Config, Json, VoteKey, load_
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
-from tallystick.network.transport.tls import extract_certificates
+from tallystick.network.transport.tls import extract_certificates, spki_hash
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
@@ -59,15 +59,18 @@ def invite(
         )
     try:
         nodes = _list_nodes(settings, host)
+        founders = load_genesis(settings.genesis).members
+        founding_keys = {int(member.id): member.tls_key_hash for member in founders}
         descriptors = []
         for node_id, name, certificate, node_host, port in nodes:
-            is_validator = node_id < OBSERVER_ID_MIN
+            is_validator, key_hash = node_id < OBSERVER_ID_MIN, spki_hash(certificate.encode())
             descriptor = Card(
                 id=node_id,
                 name=name,
                 certificate=certificate,
                 host=node_host if is_validator else "",
                 port=port if is_validator else 0,
+                reuses_id=founding_keys.get(node_id, key_hash) != key_hash,
             )
             check_node_descriptor(descriptor, f"{settings.source}: {name}")
             descriptors.append(descriptor)
@@ -81,7 +84,7 @@ def invite(
         )
         invitation.parse_genesis()  # raises if it is invalid
         write_output(out, encode_json_file(invitation))
-    except (OSError, ValueError, OperationalError) as error:
+    except (OSError, ValueError, OperationalError, BadFile) as error:
         fail(format_error(error))
     invitation_fingerprint = invitation.fingerprint
     document = {"file": str(out), "peers": len(descriptors), "fingerprint": invitation_fingerprint}

@@ -56,6 +56,8 @@ class Card(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     port: Annotated[int, msgspec.Meta(ge=0, lt=2**16)] = 0
     joining: Annotated[str, msgspec.Meta(max_length=2048)] = ""
     """For a new validator, the value that the governor passes to `members change --joining`."""
+    reuses_id: bool = False
+    """Whether the genesis document lists this id with an earlier validator's key."""
 
     @property
     def key_hash(self) -> str:

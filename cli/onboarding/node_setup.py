@@ -229,7 +229,9 @@ def validate_new_node(genesis: Genesis, invitation: Invitation, settings: NewNod
         )
     for peer in invitation.peers:
         genesis_member = next((member for member in genesis.members if member.id == peer.id), None)
-        if genesis_member is not None and genesis_member.tls_key_hash.hex() != peer.key_hash:
+        if genesis_member is None or peer.reuses_id:
+            continue
+        if genesis_member.tls_key_hash.hex() != peer.key_hash:
             raise OperationalError(
                 f"the invitation's key for {peer.name} differs from its genesis document: the "
                 "invitation has been modified"

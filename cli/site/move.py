@@ -99,7 +99,9 @@ class _Site:
                 edit_settings(bank_file, {"gateway": str(HostPort(self._host, address.port))})
                 listen = str(HostPort(select_listen_address(self._host), address.port))
                 old_listen = read_text_and_values(config)[1]["listen"]
-                if old_listen != listen and not settings.get("gateway_listen"):
+                if old_listen != listen and not (
+                    settings.get("gateway_listen") or "instance" in settings
+                ):
                     edit_settings(config, {"listen": listen})
                     self.restarts.append("gateway")
                 return True

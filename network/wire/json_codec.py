@@ -21,6 +21,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 T = TypeVar("T", bound=Struct)
 
 _VERSION_2 = re.compile(rb'\s*{\s*"format"\s*:\s*"[a-z/]+"\s*,\s*"version"\s*:\s*2\s*,')
+_UNKNOWN_VERSION = re.compile(r"Invalid enum value ([1-9][0-9]*) - at `\$\.version`")
 
 
 def is_version_2(data: bytes) -> bool:
@@ -70,7 +71,12 @@ def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
     try:
         decoded = msgspec.json.decode(data, type=_json_struct_type(type_))
     except (msgspec.DecodeError, RecursionError, UnicodeDecodeError) as error:
-        raise Refused(RejectReason.MALFORMED, str(error)) from None
+        detail = str(error)
+        if version := _UNKNOWN_VERSION.fullmatch(detail):
+            detail = (
+                f"this release cannot read version {version[1]} of the file; upgrade Tallystick"
+            )
+        raise Refused(RejectReason.MALFORMED, detail) from None
     value: T = _build_converter(type_)(decoded)
     compact_input = msgspec.json.format(data, indent=-1)
     if compact_input != msgspec.json.encode(to_json_compatible(value)):

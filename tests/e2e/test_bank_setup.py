@@ -423,6 +423,22 @@ def test_file_cannot_claim_a_branch_of_another_banks_bic(banks) -> None:
     assert any("also has the BIC" in warning for warning in report["warnings"])
 
 
+def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(banks) -> None:
+    alpha, _ = banks
+    alpha.set_up("--no-root-keys", *unlock_root(alpha))
+    rotation = run("network", "rotate-issuer", "--folder", alpha.folder, "--json")
+    assert {"gateway", "fraud", "hub", "eve"} < set(json.loads(rotation.stdout)["tokens"])
+    assert alpha.set_up()["plan"] == []
+
+    run("network", "move", "--folder", alpha.folder, "--host", "192.0.2.10", "--yes", code=3)
+    alpha.sign_offline(*unlock_root(alpha))
+    alpha.set_up()
+    assert "https://192.0.2.10:" in json.loads(alpha.public_file.read_text())["gateway"]["url"]
+    assert load_gateway_config(alpha.folder / "iso/iso.toml").listen.startswith("0.0.0.0:")
+    (node,) = json.loads((alpha.folder / "network.json").read_text())["endpoints"]
+    assert node["public_url"] == node["url"].replace("127.0.0.1", "192.0.2.10") != node["url"]
+
+
 def test_keys_move_to_an_hsm_with_one_line(banks, hsm) -> None:
     _, beta = banks
     before = beta.set_up("--dry-run")["accounts"]

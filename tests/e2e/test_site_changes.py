@@ -1,5 +1,5 @@
 """A party of a founded network renews its certificates, moves and rotates its issuer's key, while
-payments continue and no other party edits a file. Root keys are not used.
+payments continue and no other party edits a file. Only a spare needs root keys.
 """
 
 import json
@@ -17,6 +17,7 @@ from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.node.config import load_config
 from tallystick.node.peer_directory import read_learned_peers
+from tallystick.node.preflight import load_active_peers
 from tallystick.services.iso.token_file import TokenFile
 from tallystick.wallet.transport.endpoints import Timeouts
 
@@ -111,13 +112,25 @@ def renew_certificates(party: Party) -> None:
     wait_until(lambda: '"tls_certificate"' in log.read_text(), "the reload is not logged", BUSY_S)
 
 
+def replace_validator(party: Party, spare: int, peer: Party) -> None:
+    party.kill(party.name)
+    (party.folder / "offline").rename(party.folder / "wallets")
+    party.run(
+        "members", "replace", "--config=node/node.toml", f"--spare={spare}", "--as", party.name
+    )
+    party.start(party.name)
+    party.wait_ready(party.name)
+    list_ids = lambda: {entry.node for entry in load_active_peers(read_node_config(peer))}  # noqa: E731
+    wait_until(lambda: list_ids() == {1, spare, 3}, "the old node is still a peer", BUSY_S)
+
+
 def test_routine_work_needs_no_edit_at_other_sites(payer: Party) -> None:
     parties = payer.consortium.parties
     north, west = parties["north"], parties["west"]
     north_config = read_node_config(north).source.read_text()
     west.start(BOOKS)
     west.wait_ready(BOOKS)
-    with paying(payer) as (_, outcomes):
+    with paying(payer) as (wallet, outcomes):
         renew_certificates(west)
 
         # All others dial west, and have not approved its new address.
@@ -139,7 +152,13 @@ def test_routine_work_needs_no_edit_at_other_sites(payer: Party) -> None:
         rotation = payer.run("network", "rotate-issuer", "--folder=.", "--grace-hours=0", "--json")
         assert json.loads(rotation)["pending"] == []
         wait_for_payment(outcomes)
-        restart(west, "west")
         assert fetch_status_code(west, old_token) == 401
         assert fetch_status_code(west, payer.token(payer.name)) == 200
+
+        replace_validator(parties["south"], 502, north)
         wait_for_payment(outcomes)
+        if not payer.has_node:  # Its network.json still pins the retired key.
+            is_followed = lambda: all(node.error is None for node in wallet.level().nodes)  # noqa: E731
+            wait_until(is_followed, "the wallet does not reach the spare", BUSY_S)
+            payer.run("network", "refresh", "--as", payer.name, "--yes")
+            assert [entry["node"] for entry in payer.document["endpoints"]] == [0, 1, 502, 3]

@@ -194,6 +194,11 @@ def test_file_with_reordered_keys_is_reported_as_such(root: Path) -> None:
     assert_refused(assemble(root), "reordered keys")
 
 
+def test_descriptor_of_a_later_version_asks_for_an_upgrade(root: Path) -> None:
+    edit_json(root / "exchange" / "alpha.descriptor.json", lambda file: file.update(version=2))
+    assert_refused(assemble(root), "cannot read version 2")
+
+
 def test_truncated_descriptor_is_refused(root: Path) -> None:
     file = root / "exchange" / "alpha.descriptor.json"
     file.write_bytes(file.read_bytes()[:900])
