@@ -425,7 +425,8 @@ def test_file_cannot_claim_a_branch_of_another_banks_bic(banks) -> None:
 
 def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(banks) -> None:
     alpha, _ = banks
-    alpha.set_up("--no-root-keys", *unlock_root(alpha))
+    alpha.edit('banks = ["beta"]', 'banks = ["alpha"]')  # beta's file is contested
+    alpha.set_up()
     rotation = run("network", "rotate-issuer", "--folder", alpha.folder, "--json")
     assert {"gateway", "fraud", "hub", "eve"} < set(json.loads(rotation.stdout)["tokens"])
     assert alpha.set_up()["plan"] == []
