@@ -38,6 +38,8 @@ CALLERS: Mapping[str, Caller | None] = {
     "operate": Caller("operate", bank=None),
     "gateway": Caller("gateway"),
     "compliance": Caller("compliance"),
+    "outbox": Caller("outbox"),
+    "other bank's hub": Caller("outbox", bank="other"),
     "bank": Caller(BANK_SCOPES),
     "other bank": Caller(BANK_SCOPES, bank="other", subject=GATEWAY_SUBJECT),
     "bank's app": Caller("submit read:own"),
@@ -46,7 +48,7 @@ CALLERS: Mapping[str, Caller | None] = {
     "supervisor": Caller("read:all compliance", bank=None),
     "shop": Caller("submit read:accounts", account="own"),
     "shop with bank scopes": Caller(
-        "submit read:accounts gateway compliance", account="own", subject=GATEWAY_SUBJECT
+        "submit read:accounts gateway compliance outbox", account="own", subject=GATEWAY_SUBJECT
     ),
     "other shop": Caller("submit read:accounts", bank="other", account="other"),
 }
@@ -374,6 +376,8 @@ ACCESS: Mapping[str, Mapping[str, Row]] = {
         "GET /metrics": allow(MONITORS | OWN_BANK),
         "POST /v1/iso20022": allow(GATEWAY_USERS, 422),
         "GET /v1/iso20022/{uetr}": allow(GATEWAY_USERS | OWN_BANK, 404),
+        "GET /v1/iso20022/outbox": allow({"outbox"}),
+        "POST /v1/iso20022/outbox/ack": allow({"outbox"}),
         "POST /v1/iso20022/passed": allow(EVERYONE, 204),
     },
     # The fraud service and the relay have no authentication; they listen on loopback by default.
@@ -386,6 +390,7 @@ BODIES = {
     "POST /v1/accounts/{account}/ids": '{"ids": ["$id"]}',
     "PUT /v1/references": '{"references": [{"account": "$account", "id": "$id", "reference": "a"}]}',
     "POST /v1/payments/{account}/{id}/notes": '{"text": "checked"}',
+    "POST /v1/iso20022/outbox/ack": '{"ids": []}',
     "POST /v1/payees/find": '{"texts": ["Acme"]}',
     "PUT /v1/notices/{place}/verdict": '{"is_fraud": true}',
     "POST /v1/cases": '{"account": "$account", "reason": "checked"}',

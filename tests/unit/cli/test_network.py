@@ -168,7 +168,7 @@ def test_token_can_be_bound_to_accounts(network_folder: Path) -> None:
         ),
         (
             ["--subject", "x", "--scope", "fly"],
-            "--scope must be one of submit, read:own, read:all, read:accounts, read:blocks, read:metrics, operate, gateway, compliance; got fly",
+            "--scope must be one of submit, read:own, read:all, read:accounts, read:blocks, read:metrics, operate, gateway, compliance, outbox; got fly",
         ),
         (["--subject", "", "--scope", "submit"], "--subject must be 1 to 128 characters"),
         (
