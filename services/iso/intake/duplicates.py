@@ -37,6 +37,7 @@ from tallystick.services.personal_data.vault import Vault
 STALL_S: Final = 2.5
 """How long another instance's file may fail to grow before it is taken over."""
 STALL_S_MAX: Final = 60.0
+"""The longest such wait, however often this instance has lost a file."""
 POLL_S: Final = 0.25
 
 Resolved: TypeAlias = NewMessage | message_store.MessageRow | None
