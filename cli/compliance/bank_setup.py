@@ -174,7 +174,7 @@ class BankSetup:
                 books, config, self._options.config, self._bank
             )
             lines.append(
-                "A payment will be held or declined while the fraud service is not running, or if "
+                "A payment will be held or declined if the fraud service stays down, or if "
                 "the name of its payer or payee is unknown. The payee directory lacks the names of "
                 f"{unnamed_count:,} of the bank's accounts."
             )
