@@ -142,7 +142,8 @@ class SharedFiles:
         files: dict[str, bytes] = {}
         log = log_path.read_bytes()
         if not self._files.get(log_path, b"").startswith(log):
-            signers, policy = (bank, RULE_LOG) if bank else (self._config, MODEL_LOG)
+            signers: MonitoredBank | FraudConfig = bank or self._config
+            policy = RULE_LOG if bank else MODEL_LOG
             DecisionLogReader(
                 folder, signers.keys, signers.trusted_until, policy, lambda _: BytesIO(log)
             ).read_state()
