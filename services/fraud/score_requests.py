@@ -188,16 +188,14 @@ class ScoreRequestHandler:
             return []
         payments = decode_payments(raw_transactions, assess)
         account_info = await self._load_accounts([payment for _, payment in payments], assess)
+        local_payments = []
         for raw, payment in payments:
-            if payment.account not in account_info:
+            if (payer := account_info.get(payment.account)) is None:
                 outcome = deferred if self._is_being_indexed(payment.account, now_ms) else failed
                 if outcome is not None:
                     outcome.add(raw)
-        local_payments = [
-            raw
-            for raw, payment in payments
-            if payment.account in account_info and not account_info[payment.account].is_foreign
-        ]
+            elif not payer.is_foreign:
+                local_payments.append(raw)
         required_payments = {
             raw_transactions[index] for index in required if 0 <= index < len(raw_transactions)
         }
@@ -432,12 +430,8 @@ class ScoreRequestHandler:
             elif scored_payment is not None:
                 attestations.append(self._attester.attest_score(digest, scored_payment))
             if scored_payment is not None:
-                log.debug(
-                    "scored",
-                    payment=digest.hex(),
-                    score=scored_payment.score,
-                    after=history.position,
-                )
+                value = scored_payment.score
+                log.debug("scored", payment=digest.hex(), score=value, after=history.position)
         return attestations
 
     def _should_hold(

@@ -42,6 +42,7 @@ from tallystick.services.fraud.config import FraudConfig, open_books_database
 from tallystick.services.fraud.features import VERSION, HistoryOutdated
 from tallystick.services.fraud.http import FraudHttpServer
 from tallystick.services.fraud.key_check import KeyCheck
+from tallystick.services.fraud.late_results import LateResults
 from tallystick.services.fraud.model_approval import DecisionLogReader, FileOpener, open_local_file
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.model_store import load_model
@@ -56,7 +57,6 @@ from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.screening.composition import open_screener
 from tallystick.services.fraud.screening.control_sender import send_controls
 from tallystick.services.fraud.screening.enforcement import Control, HitEnforcement
-from tallystick.services.fraud.screening.late_results import LateResults
 from tallystick.services.fraud.screening.rescreening import BackgroundScreening
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.fraud.settings_log import load_settings_log
