@@ -174,7 +174,7 @@ class Wallet(
             watched=self.network.observers,
             behind=self.network.endpoints if self.network.balancers else (),
         )
-        self.endpoints.on_unreachable = NetworkFollower(self.network)
+        self.endpoints.on_unreachable = NetworkFollower(self.network, adds_fallbacks=True)
         self.checker = Checker(genesis, self.endpoints)
         self.own_account = self._find_account(account)
         books_instances = self.network.books_instances

@@ -176,7 +176,8 @@ def _build_config_edits(
     }
     edits |= {"id": spare_id, "joining": True, "peer_port": peer_port, "api_port": api_port}
     edits["peer_certificate"] = None
-    edits["advertised_host"] = old_config.advertised_host or old_config.peer_host
+    if not old_config.advertised_host and old_config.peer_host not in ("::", "0.0.0.0"):  # noqa: S104
+        edits["advertised_host"] = old_config.peer_host
     if (peer_port, api_port) != (old_config.peer_port, old_config.api_port):
         edits |= {"advertised_peer_port": None, "advertised_api_port": None}
     if any(peer.id == spare_id for peer in old_config.peers):  # an earlier holder of the id

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import typer
 
 from tallystick.cli.operator_support.options import Config, VoteKey, load_node_settings
+from tallystick.cli.operator_support.settings_edits import apply_edits, read_text_and_values
 from tallystick.cli.wallet_support.options import Json, Payer, Timeout
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.common.address import HostPort
@@ -23,6 +24,7 @@ from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
 from tallystick.wallet.tabular.text_encoding import to_utf8
+from tallystick.wallet.transport.network_file import NetworkFile
 
 
 def replace_validator(
@@ -40,7 +42,7 @@ def replace_validator(
     and puts the new node in place of the old one, also in network.json. Your bank's root account
     signs. To finish after an interruption or after signing --approvals, run the command again.
     """
-    from tallystick.cli.bootstrap.spare_node import prepare_spare
+    from tallystick.cli.ledger.ledger_source import read_guard_record
     from tallystick.cli.ledger.progress_output import ProgressDisplay
     from tallystick.cli.node.activation import activate_spare
     from tallystick.cli.node.join import download_ledger
@@ -54,19 +56,20 @@ def replace_validator(
     if retired.exists() and folder.exists() and not config.parent.exists():
         folder.rename(config.parent)  # interrupted between the two renames below
     old = new = load_node_settings(config, files=False)
-    if old.id != spare:
+    network = options.network / "network.json" if options.network.is_dir() else options.network
+    is_in_place = old.id == spare and (old.data / "ledger").exists()
+    if not is_in_place:
         if retired.exists():
             raise OperationalError(f"{retired} is left from an earlier replacement; remove it")
-        if not (folder / "node.toml").exists():
-            prepare_spare(old, spare, folder, 0, 0, vote_key)
-        new = load_node_settings(folder / "node.toml")
-        if is_folder_locked(old.data) or is_folder_locked(new.data):
+        if is_folder_locked(old.data) or is_folder_locked(folder / "data"):
             raise OperationalError(f"stop the node in {config.parent}, and any in {folder}, first")
-        asyncio.run(activate_spare(old.id, new, options, timeout or float("inf"), json))
+        new = _prepare_node(old, spare, folder, vote_key, network)
+    asyncio.run(activate_spare(old.id, new, options, timeout or float("inf"), json))
+    if not is_in_place:
         # With an archive, the download includes old transactions, which the books service needs.
         storage = replace(new.storage, archive=new.storage.archive or new.data / "archive")
-        display = ProgressDisplay(json)
-        asyncio.run(download_ledger(replace(new, storage=storage), display, has_signed=False))
+        display, has_signed = ProgressDisplay(json), read_guard_record(new) is not None
+        asyncio.run(download_ledger(replace(new, storage=storage), display, has_signed))
         display.finish()
         # Data outside the folder belongs to a system service, whose unit names the old paths.
         if old.data.is_relative_to(config.parent) and not config.parent.is_mount():
@@ -74,7 +77,6 @@ def replace_validator(
             folder.rename(config.parent)
             sync_folder(folder.parent)
             new = load_node_settings(config)
-    network = options.network / "network.json" if options.network.is_dir() else options.network
     for path in filter(Path.exists, (network, network.with_name("operators.json"))):
         _update_endpoint(path, new)
     if json:
@@ -84,6 +86,25 @@ def replace_validator(
             f"Validator {spare} is ready. Start it from {new.source}, and back up its keys. Destroy "
             "the old node's keys."
         )
+
+
+def _prepare_node(
+    old: NodeConfig, spare: int, folder: Path, vote_key: str, network: Path
+) -> NodeConfig:
+    """Create the spare unless it exists. The others accept it only if it advertises an address."""
+    from tallystick.cli.bootstrap.spare_node import prepare_spare
+
+    hosts = {
+        entry.name: urlsplit(entry.url).hostname for entry in NetworkFile.load(network).endpoints
+    }
+    if old.name not in hosts:
+        raise OperationalError(f"{network} has no endpoint named {old.name}")
+    if not (config := folder / "node.toml").exists():
+        prepare_spare(old, spare, folder, 0, 0, vote_key)
+    text, settings = read_text_and_values(config)
+    if not settings.get("advertised_host"):
+        write_output(config, apply_edits(text, {"advertised_host": hosts[old.name]}).encode())
+    return load_node_settings(config)
 
 
 def _update_endpoint(path: Path, node: NodeConfig) -> None:

@@ -232,6 +232,11 @@ class Endpoints:
         """Called when a connection fails. The last argument is whether the TLS key was wrong."""
         self.background_task: asyncio.Task[None] | None = None
 
+    def add_fallbacks(self, entries: Sequence[FallbackEntry]) -> None:
+        """Append those of these fallback validators that the pool does not have yet."""
+        names = {endpoint.name for endpoint in self._all}
+        self._all += [Endpoint(entry) for entry in entries if entry.name not in names]
+
     def like(self, entries: Sequence[EndpointEntry]) -> "Endpoints":
         """Return a pool for other servers that uses the same credentials and timeouts."""
         pool = Endpoints(entries, self.credentials, self.patience, self._clock_s)

@@ -7,6 +7,8 @@ validator's TLS key comes from the certified validator sets.
 import asyncio
 import time
 from contextlib import suppress
+from functools import lru_cache
+from pathlib import Path
 from typing import Final
 
 from msgspec import structs
@@ -23,10 +25,25 @@ DOWNLOAD_INTERVAL_S: Final = 5.0
 _SECTIONS: Final = ("endpoints", "observers", "fallbacks", "books", "book_shards")
 
 
+def reload_network(network: NetworkFile) -> NetworkFile:
+    """Return the file's current content, for a server that opens a wallet for each request."""
+    if (path := network.path) is not None:
+        with suppress(OSError, WalletError):
+            return _load_version(path, path.stat().st_mtime_ns)
+    return network
+
+
+@lru_cache(maxsize=4)
+def _load_version(path: Path, _modified_ns: int) -> NetworkFile:
+    return NetworkFile.load(path)
+
+
 class NetworkFollower:
     """Updates an endpoint that cannot be reached. Set it as a pool's `on_unreachable`."""
 
-    def __init__(self, network: NetworkFile) -> None:
+    def __init__(self, network: NetworkFile, *, adds_fallbacks: bool = False) -> None:
+        """With `adds_fallbacks`, a pool of nodes also gets the file's new fallback validators."""
+        self._adds_fallbacks = adds_fallbacks
         self._first = self._latest = network
         self._file_version = self._read_file_version()
         self._trust = get_shared_trust(network.genesis)
@@ -38,6 +55,9 @@ class NetworkFollower:
         if path is not None and (version := self._read_file_version()) != self._file_version:
             with suppress(WalletError):  # it may be half written
                 self._latest, self._file_version = NetworkFile.load(path), version
+        first = self._first
+        if self._adds_fallbacks and endpoint.listed in (*first.endpoints, *first.balancers):
+            pool.add_fallbacks(self._latest.fallbacks)
         entry = self._find_latest_entry(endpoint.listed)
         if has_other_key or endpoint.entry.pin != entry.pin:
             with suppress(Refused):

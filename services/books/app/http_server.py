@@ -75,6 +75,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.request_ids import request_id
+from tallystick.wallet.verification.network_follower import reload_network
 from tallystick.wallet.verification.payee_credentials import RootKeyCache
 from tallystick.wallet.verification.split_signers import check_split_signer
 
@@ -211,19 +212,19 @@ class PaymentSubmitter:
 
     async def verify_payee_credential(self, badge: PayeeCredential, token: str) -> None:
         """Verify a payee credential. Bank keys fetched from the nodes are cached for all users."""
-        async with Wallet(self.network, token=token) as wallet:
+        async with Wallet(reload_network(self.network), token=token) as wallet:
             wallet.badges.remembered = self.root_keys
             await wallet.badges.check(badge, KEYS_TIMEOUT_S)
 
     async def verify_split(self, request: PaymentRequest2, token: str) -> None:
         """Verify that a current key of the payee signed a request's split."""
-        async with Wallet(self.network, token=token) as wallet:
+        async with Wallet(reload_network(self.network), token=token) as wallet:
             await check_split_signer(wallet.endpoints, wallet.checker, request, KEYS_TIMEOUT_S)
 
     async def reviewers(self, bank: int, token: str) -> tuple[bytes, ...]:
         """Return the accounts of the bank's appointed reviewers."""
         async with (
-            Wallet(self.network, token=token) as wallet,
+            Wallet(reload_network(self.network), token=token) as wallet,
             asyncio.timeout(REVIEWERS_TIMEOUT_S),
         ):
             record = await wallet.reader.record(f"appointed/{bank}")
@@ -231,18 +232,24 @@ class PaymentSubmitter:
 
     async def account_keys(self, account: bytes, token: str) -> AccountKeys:
         """Return an account's current keys and threshold."""
-        async with Wallet(self.network, token=token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
+        async with (
+            Wallet(reload_network(self.network), token=token) as wallet,
+            asyncio.timeout(KEYS_TIMEOUT_S),
+        ):
             balance = await wallet.balance(AccountId(account))
         return AccountKeys(tuple(sorted(balance.keys)), balance.threshold)
 
     async def signatures_required(self, transaction: Transaction, token: str) -> int:
         """Return how many signatures the ledger now requires for a transaction."""
-        async with Wallet(self.network, token=token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
+        async with (
+            Wallet(reload_network(self.network), token=token) as wallet,
+            asyncio.timeout(KEYS_TIMEOUT_S),
+        ):
             return await wallet.signatures_required(transaction)
 
     async def send_many(self, transactions: Sequence[Signed], token: str) -> int:
         """Submit transactions in bulk, and return the height of the latest receipt, or 0."""
-        async with Wallet(self.network, token=token) as wallet:
+        async with Wallet(reload_network(self.network), token=token) as wallet:
             results = await wallet.submit_many(
                 transactions,
                 sent_before=frozenset(range(len(transactions))),
@@ -258,7 +265,7 @@ class PaymentSubmitter:
 
         If the same payment was already sent with this id, return the original outcome.
         """
-        wallet = Wallet(self.network, None, signed.reference.account, token)
+        wallet = Wallet(reload_network(self.network), None, signed.reference.account, token)
         with request_id(current_id() or ""):  # so that nodes log the same request id
             async with wallet:
                 transaction = decode(signed.raw)

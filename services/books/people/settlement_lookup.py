@@ -11,6 +11,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.verification.network_follower import reload_network
 from tallystick.wallet.verification.settlement_accounts import fetch_settlement_account
 
 TIMEOUT_S: Final = 15.0
@@ -29,7 +30,7 @@ class SettlementAccountReader:
         accounts: dict[int, bytes] = {}
         try:
             token = (await asyncio.to_thread(self.token_file.read_text)).strip()
-            async with Wallet(self.network, token=token) as wallet:
+            async with Wallet(reload_network(self.network), token=token) as wallet:
                 for bank in sorted(banks):
                     account = await fetch_settlement_account(
                         wallet.endpoints, wallet.checker, bank, TIMEOUT_S

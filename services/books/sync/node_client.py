@@ -112,7 +112,8 @@ class NodeConnections:
         unreadable token.
         """
         self._token_path = config.token
-        self._genesis, self._follower = network.genesis, NetworkFollower(network)
+        self._genesis = network.genesis
+        self._follower = NetworkFollower(network, adds_fallbacks=config.source != "feed")
         self._validators = network.endpoints
         sources = select_nodes(network, config.follow)
         self._entries: tuple[EndpointEntry, ...] = sources
@@ -132,7 +133,8 @@ class NodeConnections:
             )
         self._token = read_token(config.token)
         self._endpoints = self._open_endpoints()
-        self.nodes: Sequence[Node] = [HttpNode(entry.name, self) for entry in sources]
+        self.nodes: list[Node] = [HttpNode(entry.name, self) for entry in sources]
+        """The sources of blocks. A fallback validator that network.json gains is appended."""
 
     def _open_endpoints(self) -> Endpoints:
         endpoints = Endpoints(
@@ -226,6 +228,9 @@ class NodeConnections:
         try:
             response = await self._endpoints.call(endpoint, "GET", path, timeout_s=timeout_s)
         except Silent as error:
+            for added in self._endpoints.all[len(self._entries) :]:
+                self._entries += (added.listed,)
+                self.nodes.append(HttpNode(added.name, self))
             raise NodeRequestError(str(error)) from None
         if response.status == 401:
             await self._renew_token()

@@ -83,6 +83,7 @@ class NodeSelector:
         hedge_s: float = HEDGE_S,
     ) -> None:
         """Create a selector for these nodes, which must be listed in order of preference."""
+        self._nodes = nodes
         self._candidates = [Candidate(node) for node in nodes]
         self._clock_s = clock_s
         self._hedge_s = hedge_s
@@ -194,6 +195,7 @@ class NodeSelector:
         off.
         """
         while True:
+            self._candidates += map(Candidate, self._nodes[len(self._candidates) :])  # added since
             candidates = [
                 candidate
                 for candidate in self._candidates

@@ -15,6 +15,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.responses import read_json
+from tallystick.wallet.verification.network_follower import reload_network
 
 TIMEOUT_S: Final = 3.0
 
@@ -51,7 +52,10 @@ class UsageReader:
         """Return an account's usage, or None if no node provides it in time."""
         try:
             token = (await asyncio.to_thread(self.token_file.read_text)).strip()
-            async with Wallet(self.network, token=token) as wallet, asyncio.timeout(TIMEOUT_S):
+            async with (
+                Wallet(reload_network(self.network), token=token) as wallet,
+                asyncio.timeout(TIMEOUT_S),
+            ):
                 return await wallet.reader.fetch_newest(
                     f"/v1/accounts/{account.hex()}/limits",
                     lambda _, response: read_json(response, AccountUsage),
