@@ -83,6 +83,7 @@ def plan_tokens(context: SetupContext, roles: Collection[str]) -> list[Change]:
     for login, grant in (grants | people).items():
         claims = _read_claims(context, login)
         is_current = claims.get("jti", "") == records.get(login, [""])[0]
+        is_current &= grant.scopes <= set(claims.get("scope", "").split())
         is_fresh = claims.get("exp", 0) * 1_000 > now_ms + RENEWAL_DAYS * DAY_MS
         is_foreign = claims.get("iss", issuer) != issuer  # from the bank's identity provider
         if not (is_foreign or (is_current and is_fresh)):

@@ -11,7 +11,7 @@ from tallystick.cli.bank.services import BOOKS, GATEWAY, NODE, SETTINGS_FILES, B
 from tallystick.cli.bank.settings import InstanceSettings, read_bank_settings
 from tallystick.cli.onboarding.node_setup import select_listen_address
 from tallystick.cli.operator_support.settings_edits import apply_edits, read_text_and_values
-from tallystick.common.address import HostPort
+from tallystick.common.address import HostPort, has_local_address
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.errors import OperationalError
 
@@ -35,12 +35,9 @@ def select_instance(folder: Path, name: str = "") -> InstanceSettings | None:
 def is_local(instance: InstanceSettings) -> bool:
     """Return whether the instance's host is an address of this machine."""
     try:
-        family, *_, address = socket.getaddrinfo(instance.host, 0)[0]
-        with socket.socket(family) as probe:
-            probe.bind(address)
-    except OSError:
+        return has_local_address(str(socket.getaddrinfo(instance.host, 0)[0][4][0]))
+    except (OSError, UnicodeError):
         return False
-    return True
 
 
 def write_instance_settings(

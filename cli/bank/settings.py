@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from tallystick.cli.bank.layout import locate_bank_file
+from tallystick.cli.onboarding.node_setup import select_listen_address
 from tallystick.cli.operator_support.output import format_error
 from tallystick.common.address import PORT_MAX, HostPort, is_ip_address
 from tallystick.network.iso20022.identifier_codes import parse_free_form_bic
@@ -274,11 +275,8 @@ class SettingsFile:
             fraud = HostPort.parse(settings.fraud_listen)
         except ValueError:
             return  # already reported
-        are_apart = gateway.host != fraud.host and all(
-            is_ip_address(host) and not ip_address(host).is_unspecified
-            for host in (gateway.host, fraud.host)
-        )
-        if gateway.port == fraud.port and not are_apart:
+        hosts = {select_listen_address(gateway.host), select_listen_address(fraud.host)}
+        if gateway.port == fraud.port and (len(hosts) == 1 or hosts & {"::", "0.0.0.0"}):  # noqa: S104  # never bound
             problem = f"port {fraud.port} is the fraud service's; change it or `fraud_listen`"
             self.report("gateway_listen" if settings.gateway_listen else "gateway", problem)
         for index, instance in enumerate(settings.instance):
