@@ -171,12 +171,8 @@ async def _assemble_gateway(
     vault: Vault,
     reporter: Reporter,
 ) -> RunningGateway:
-    books, bank, writer, database = (
-        reporter.books,
-        reporter.bank,
-        reporter.by,
-        reporter.books.database,
-    )
+    books, bank, writer = reporter.books, reporter.bank, reporter.by
+    database = books.database
     outbox = Outbox(database, unix_ms, config.folder if config.deliver_to == "folder" else None)
     screening = await start_screening(database, vault, bank, config.hold_back_hits)
     interbank = None

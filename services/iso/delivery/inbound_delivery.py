@@ -279,9 +279,9 @@ class InboundDelivery:
             if row.state is State.QUEUED
             and isinstance(message := messages.get(row.key), AnnouncedPayment)
         ]
-        clear, exempt = (
-            ([], payments) if self._gate is None else await self._gate.select_screened(payments)
-        )
+        clear, exempt = list[InboundMessage](), payments
+        if self._gate is not None:
+            clear, exempt = await self._gate.select_screened(payments)
         allowed = {message.row.key for message in clear + exempt}
         allowed |= {key for key, message in messages.items() if isinstance(message, Notice)}
 

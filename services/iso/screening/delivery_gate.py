@@ -148,8 +148,8 @@ def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> d
     """
     if not keys:
         return {}
-    is_clear = REQUESTS.c.is_clear.is_(True)
-    is_clear &= REQUESTS.c.lists.is_not_distinct_from(read_current_digest(connection, bank))
+    digest = read_current_digest(connection, bank)
+    is_clear = REQUESTS.c.is_clear.is_(True) & REQUESTS.c.lists.is_not_distinct_from(digest)
     is_stopped_in_outbox = (PASSED.c.state == int(State.QUEUED)) & ~is_clear
     states = [State.WITHHELD]
     if holds_back_hits(connection, bank):

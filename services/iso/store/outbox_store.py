@@ -55,11 +55,16 @@ def add_entries(
     staged_in: str | None = None,
 ) -> None:
     """Add entries. One that is still unacknowledged keeps its place in the order."""
-    values = {"added_ms": now_ms, "due_ms": due_ms, "staged_in": staged_in}
     rows = {
-        entry.id: dict(
-            values, id=entry.id, kind=entry.kind, source=entry.source, sealed=entry.sealed
-        )
+        entry.id: {
+            "id": entry.id,
+            "kind": entry.kind,
+            "source": entry.source,
+            "sealed": entry.sealed,
+            "added_ms": now_ms,
+            "due_ms": due_ms,
+            "staged_in": staged_in,
+        }
         for entry in entries
     }
     if rows:
