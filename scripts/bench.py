@@ -26,6 +26,7 @@ BENCHES = {
     "ids": ("wallet_calls:run_ids", "extra cost of a payment with an idempotency key"),
     "iso": ("iso:main", "an ISO 20022 gateway's throughput and memory"),
     "end-to-end": ("end_to_end:main", "single, screened ISO 20022 payments between two banks"),
+    "failover": ("failover:main", "the pause that a hub sees when a service instance is lost"),
     "screened": ("screened:main", "throughput of concurrent payers, with and without screening"),
     "signers": ("signers:main", "cost of keys in SoftHSM, compared with keys in files"),
     "iso20022": ("iso20022:main", "time and memory to validate a file of payment orders"),

@@ -34,7 +34,7 @@ BARE_NAMES = (
     "cli",
     "common",
 )
-FORKING_TESTS = ("tests/e2e/", "tests/lifecycle/", "tests/production/")
+FORKING_TESTS = ("tests/e2e/", "tests/lifecycle/", "tests/production/", "tests/chaos/")
 DEFAULT_PROCESSORS = tuple(structlog.get_config()["processors"])
 
 settings.register_profile(

@@ -2,6 +2,7 @@
 
 import random
 import uuid
+from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from typing import Final
@@ -85,6 +86,27 @@ def render_transfer(order: Order, value_date: date) -> str:
         f"{_render_party('Dbtr', debtor)}{_render_agent('DbtrAgt', debtor.bic)}"
         f"{_render_agent('CdtrAgt', creditor.bic)}{_render_party('Cdtr', creditor)}"
         f"<RmtInf><Ustrd>{escape(order.text)}</Ustrd></RmtInf></CdtTrfTxInf>",
+    )
+
+
+def render_initiation(orders: Sequence[Order], day: date) -> str:
+    """Return a pain.001 in which the first order's debtor makes all payments."""
+    debtor = orders[0].debtor
+    transactions = "".join(
+        f"<CdtTrfTxInf><PmtId><EndToEndId>E{order.reference}</EndToEndId><UETR>{order.uetr}</UETR>"
+        f"</PmtId><Amt>{_render_amount('InstdAmt', order)}</Amt>"
+        f"{_render_agent('CdtrAgt', order.creditor.bic)}{_render_party('Cdtr', order.creditor)}"
+        "</CdtTrfTxInf>"
+        for order in orders
+    )
+    return _render_document(
+        "pain.001.001.09",
+        "CstmrCdtTrfInitn",
+        f"<GrpHdr><MsgId>{generate_message_id()}</MsgId>{_render_time()}"
+        f"<NbOfTxs>{len(orders)}</NbOfTxs><InitgPty><Nm>{escape(debtor.name)}</Nm></InitgPty>"
+        f"</GrpHdr><PmtInf><PmtInfId>{orders[0].message_id}</PmtInfId><PmtMtd>TRF</PmtMtd>"
+        f"<ReqdExctnDt><Dt>{day}</Dt></ReqdExctnDt>{_render_party('Dbtr', debtor)}"
+        f"{_render_agent('DbtrAgt', debtor.bic)}{transactions}</PmtInf>",
     )
 
 

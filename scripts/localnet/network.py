@@ -96,7 +96,9 @@ class ChildProcess:
         if self.process.stdout is None or not self.process.stdout.readline():
             raise ScriptError(f"{self.name} did not start:\n{tail_log(self.log)}")
 
-    def wait_ready(self, probe: Callable[[], tuple[int, bytes]], timeout_s: float) -> None:
+    def wait_ready(
+        self, probe: Callable[[], tuple[int, bytes]], timeout_s: float, interval_s: float = 0.05
+    ) -> None:
         """Poll until `probe`, which returns an HTTP status and body, returns status 200. Raise
         `ScriptError` with the tail of the log if the process exits or times out.
         """
@@ -114,7 +116,7 @@ class ChildProcess:
                 last_response = body.decode(errors="replace")[:300]
             except OSError as error:
                 last_response = str(error)
-            time.sleep(0.05)
+            time.sleep(interval_s)
         raise ScriptError(
             f"{self.name} is not ready after {timeout_s:.0f} s ({last_response}):\n{tail_log(self.log)}"
         )

@@ -8,6 +8,7 @@ up with `bank setup` and run with `bank run` (`localnet.production_bank`):
 - bank-b has PostgreSQL, and all of its account keys in SoftHSM.
 
 On the confidential form, four operators run the validators, and each bank follows its own feed.
+With `is_redundant`, bank-b has two instances (`localnet.production_instances`) and Patroni.
 """
 
 import shutil
@@ -21,10 +22,11 @@ from tempfile import mkdtemp
 from typing import Final
 
 from localnet.consortium import Consortium, Party
-from localnet.network import BOOKS, BUSY_S, ScriptError
+from localnet.network import BOOKS, BUSY_S, ScriptError, find_free_ports, get_first_port
 from localnet.production_bank import ASSETS, ProductionBank
+from localnet.production_instances import RedundantBank
 from localnet.root_key_safe import RootKeySafe
-from servers import postgres, softhsm
+from servers import patroni, postgres, softhsm
 from servers.server_folder import ServerDirectory, install_packages
 
 CENTRAL_BANK, BANK_A, BANK_B = "central-bank", "bank-a", "bank-b"
@@ -49,6 +51,7 @@ class ProductionNetwork:
     """The longest validity of a transaction. A block can be pruned after twice this time."""
     may_install: bool = True
     """Whether to install PostgreSQL and SoftHSM if they are missing."""
+    is_redundant: bool = False
     fallbacks: list[str] = field(default_factory=list)
     """A sentence for each of the two that bank-b does without."""
     banks: list[ProductionBank] = field(default_factory=list)
@@ -69,6 +72,19 @@ class ProductionNetwork:
     def bank_b(self) -> ProductionBank:
         return self.banks[1]
 
+    @property
+    def redundant_bank(self) -> RedundantBank:
+        if not isinstance(self.bank_b, RedundantBank):
+            raise ScriptError("the network has no redundant bank")
+        return self.bank_b
+
+    @property
+    def cluster(self) -> patroni.PatroniCluster:
+        """The database of the redundant bank."""
+        if self.database_server is None:
+            raise ScriptError("the network has no database server")
+        return patroni.PatroniCluster(self.database_server, self.database_server.read_port())
+
     def found(self) -> None:
         """Create the banks' root keys, and found the network."""
         consortium, folder = self.consortium, self.consortium.folder
@@ -88,7 +104,11 @@ class ProductionNetwork:
         else:
             consortium.found((CENTRAL_BANK, BANK_B, "bank-c"), [CENTRAL_BANK], 1, charter)
             consortium.make_validator(consortium.admit(BANK_A))
-        self.banks = [ProductionBank(consortium.parties[name], safes[name]) for name in safes]
+        classes = {
+            BANK_A: ProductionBank,
+            BANK_B: RedundantBank if self.is_redundant else ProductionBank,
+        }
+        self.banks = [classes[name](consortium.parties[name], safes[name]) for name in safes]
 
     def start_banks(
         self, settings: Mapping[str, object] | None = None, lists: Mapping[str, Path] | None = None
@@ -103,14 +123,14 @@ class ProductionNetwork:
             values[BANK_B]["database"] = url
         self.central_bank.start(BOOKS)
         self._for_each_bank(lambda bank: bank.set_up(values[bank.name], lists or {}))
-        self._for_each_bank(ProductionBank.start)
-        self._for_each_bank(ProductionBank.wait_until_ready)
+        self._for_each_bank(lambda bank: bank.start())
+        self._for_each_bank(lambda bank: bank.wait_until_ready())
         self.central_bank.wait_ready(BOOKS)
         # Pruning starts only now, because a new books database must index from block 1.
         self.consortium.start_pruning()
         for bank in self.banks:
             self.fund(bank, OPENING_BALANCE)
-        self._for_each_bank(ProductionBank.wait_until_ready)
+        self._for_each_bank(lambda bank: bank.wait_until_ready())
 
     def fund(self, bank: ProductionBank, amount: str, asset: str = "EUR") -> None:
         """Issue money to the settlement account that the bank's public file names."""
@@ -123,8 +143,11 @@ class ProductionNetwork:
 
     def stop(self) -> None:
         """Stop every process, and delete PostgreSQL's data."""
-        with self._cleanup:
-            self.consortium.stop()
+        with self._cleanup as stack:
+            stack.callback(self.consortium.stop)
+            if self.is_redundant and self.banks:
+                for instance in self.redundant_bank.instances:
+                    instance.destroy()  # without its relay, it would drain slowly
 
     def _for_each_bank(self, step: Callable[[ProductionBank], object]) -> None:
         with ThreadPoolExecutor() as pool:
@@ -151,6 +174,13 @@ class ProductionNetwork:
         parent.chmod(0o755)
         self._cleanup.callback(shutil.rmtree, parent)
         self.database_server = ServerDirectory(parent / "postgres")
+        if self.is_redundant:
+            if shutil.which("haproxy") is None:
+                install_packages("haproxy")
+            self._cleanup.callback(patroni.stop, self.database_server)
+            port = find_free_ports(patroni.PORTS, get_first_port() + 500)
+            patroni.start(self.database_server, port, is_strict=True)
+            return self.cluster.connection_url("tallystick", "read-write")
         self._cleanup.callback(self.database_server.stop)
         return postgres.start_primary(self.database_server, self.bank_b.party.first_port + 5)
 

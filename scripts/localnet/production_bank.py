@@ -177,6 +177,11 @@ class ProductionBank:
         return self.party.first_port + 3
 
     @property
+    def hub_ports(self) -> list[int]:
+        """The port at which the hub reaches each gateway."""
+        return [self.gateway_port]
+
+    @property
     def fraud_port(self) -> int:
         return self.party.first_port + 4
 
@@ -287,6 +292,12 @@ class ProductionBank:
         """Start `bank run`. The node is a separate process, so that a test can stop it."""
         command = tallystick_command("bank", "run", str(self.folder), "--no-node")
         self.party.launch(SERVICES, command, self.folder / "bank.log")
+
+    def restart(self) -> None:
+        count = self._count_announcements()
+        self.party.running[SERVICES].stop(timeout_s=START_S_MAX)
+        self.start()
+        self.wait_until_ready(count + 1)
 
     def wait_until_ready(self, announcements: int = 1) -> None:
         """Wait until `bank run` has announced readiness this many times, and until the fraud

@@ -84,16 +84,29 @@ class PatroniCluster:
         """Return the name of the primary machine, or an empty string if there is none."""
         return next((name for name, role in self.fetch_roles().items() if role == "primary"), "")
 
+    def find_primary_server(self) -> Cluster:
+        name = wait_until(self.find_primary, "no PostgreSQL server is the primary", START_S)
+        return self.list_servers()[MACHINES.index(name)]
+
+    def fail_over(self) -> None:
+        """Kill the primary's machine, and start it again once another has taken over."""
+        crash_machine("primary", self.kept)
+        self.find_primary_server()
+        start(self.kept)
+
     def is_healthy(self) -> bool:
         """Return whether all three servers are running and one of them is a synchronous standby."""
         return sorted(self.fetch_roles().values()) == ["confirms", "primary", "replica"]
 
 
-def start(directory: ServerDirectory, port: int = 0, _network: Path | None = None) -> list[str]:
+def start(
+    directory: ServerDirectory, port: int = 0, _network: Path | None = None, is_strict: bool = False
+) -> list[str]:
     """Start all three servers. Return the settings for books.toml and connection instructions for
     analysts.
 
-    `port` is the first of eight ports; 0 reuses the previous ones.
+    `port` is the first of eight ports; 0 reuses the previous ones. In a new cluster, `is_strict`
+    sets `synchronous_mode_strict`.
     """
     if missing := [name for name, file in PACKAGES.items() if not Path(file).exists()]:
         install_packages(*missing)
@@ -119,7 +132,7 @@ def start(directory: ServerDirectory, port: int = 0, _network: Path | None = Non
             )
             file = _write_private_file(
                 folder / f"{name}.json",
-                json.dumps(build_patroni_config(layout, credentials), indent=1),
+                json.dumps(build_patroni_config(layout, credentials, is_strict), indent=1),
             )
             directory.start(name, [PACKAGES["patroni"], str(file)], USER)
     wait_until(
@@ -129,10 +142,7 @@ def start(directory: ServerDirectory, port: int = 0, _network: Path | None = Non
     )
     passwords = folder / "pgpass"
     if not passwords.exists():
-        primary = next(
-            server for server in cluster.list_servers() if server.name == cluster.find_primary()
-        )
-        postgres.create_users(primary, passwords)
+        postgres.create_users(cluster.find_primary_server(), passwords)
     wait_until(
         cluster.is_healthy,
         f"not all three PostgreSQL servers are running; see {folder}/machine*.log",

@@ -24,9 +24,8 @@ _CLUSTER_SETTINGS: Final[dict[str, Any]] = {
     "retry_timeout": RETRY_S,
     "maximum_lag_on_failover": 16 * 1024 * 1024,
     # The synchronous standby is the next primary. If no standby is left, the last server continues
-    # alone, and no other server replaces it before it has every confirmed write.
+    # alone unless the mode is strict, and no other replaces it before it has every confirmed write.
     "synchronous_mode": True,
-    "synchronous_mode_strict": False,
     # If etcd is down, the primary keeps its role while it can reach every other Patroni.
     "failsafe_mode": True,
     "postgresql": {
@@ -83,7 +82,9 @@ class MachineLayout:
     store_port: int
 
 
-def build_patroni_config(layout: MachineLayout, secrets: Secrets) -> dict[str, Any]:
+def build_patroni_config(
+    layout: MachineLayout, secrets: Secrets, is_strict: bool
+) -> dict[str, Any]:
     """Return the contents of one machine's Patroni configuration file."""
     postgres_address, api_address = f"127.0.0.1:{layout.port}", f"127.0.0.1:{layout.interface_port}"
     return {
@@ -101,7 +102,7 @@ def build_patroni_config(layout: MachineLayout, secrets: Secrets) -> dict[str, A
             "password": secrets.store,
         },
         "bootstrap": {
-            "dcs": _CLUSTER_SETTINGS,
+            "dcs": _CLUSTER_SETTINGS | {"synchronous_mode_strict": is_strict},
             "initdb": [
                 {"encoding": "UTF8"},
                 {"locale": "C.UTF-8"},

@@ -24,6 +24,7 @@ RELEASED_FLAGS = {
     "ids": "rounds json",
     "iso": "payments kind single between-banks json",
     "end-to-end": "payments in-flight seconds names creditors members timeout confidential production memory json",
+    "failover": "seconds rate confidential keep json",
     "screened": "payers payments rounds names members json",
     "signers": "payments rounds json",
     "iso20022": "orders rounds json",

@@ -1,0 +1,152 @@
+"""Break one bank's instances and database under steady traffic, and check that no payment suffers.
+
+The bank has two instances of each service, and PostgreSQL under Patroni. Both banks' hubs send
+payments, files, pain.001 orders, recalls and returns over HTTPS. Every kind of fault occurs at
+least once. Afterwards, each stored message must have one final status that agrees with the ledger,
+each payment its delivery and notifications, and the balances must reconcile. The seed fixes the
+traffic and the faults, but not their timing. Installing the servers requires root.
+"""
+
+import argparse
+import random
+import shutil
+import signal
+import sys
+import tempfile
+import time
+from collections import Counter
+from dataclasses import dataclass, field
+from itertools import cycle
+from pathlib import Path
+from typing import Final
+
+from localnet.hub_traffic import HubTraffic, run_hubs
+from localnet.network import ScriptError
+from localnet.production import PRUNING_VALIDITY_S
+from localnet.production_instances import LEASES, BankInstance
+
+FAULTS: Final = ("destroy", "kill", "freeze", "cut", "failover", "restart")
+EXAMPLES_MAX: Final = 5
+
+
+@dataclass(slots=True)
+class Campaign:
+    """A series of faults, one at a time. A file is submitted just before each."""
+
+    traffic: HubTraffic
+    rng: random.Random
+    outage_s: float = 60.0
+    """How long an instance stays frozen or cut off."""
+    fault_counts: Counter[str] = field(default_factory=Counter)
+
+    def run(self, minutes: float, per_s: float = 1.0) -> list[str]:
+        """Inject faults for `minutes`, and return the discrepancies that remain."""
+        self.traffic.start(per_s)
+        started_s, faults = time.monotonic(), list[str]()
+        # A gateway stores 500 messages in one transaction.
+        for file_size in cycle((600, 40, 40, 40, 40)):
+            if (
+                len(self.fault_counts) == len(FAULTS)
+                and time.monotonic() > started_s + 60 * minutes
+            ):
+                break
+            faults = faults or self.rng.sample(FAULTS, len(FAULTS))
+            fault = faults.pop()
+            time.sleep(self.rng.uniform(1.0, 3.0))
+            self._inject(fault, file_size, time.monotonic() - started_s)
+            self.fault_counts[fault] += 1
+            self.traffic.count_tasks()
+        return self.traffic.finish()
+
+    def summarize(self) -> str:
+        records = self.traffic.records
+        faults = ", ".join(f"{count} x {kind}" for kind, count in sorted(self.fault_counts.items()))
+        kinds = Counter(order.message_type[:8] for order in records.orders)
+        failures = sum(len(hub.failure_times_s) for hub in self.traffic.hubs.values())
+        return (
+            f"{faults}\n{kinds['pacs.008']} payments, {kinds['pacs.004']} returns and "
+            f"{len(records.recalls)} recalls; {failures} failed requests; "
+            f"{len(self.traffic.unconfirmed)} submissions were neither stored nor resent"
+        )
+
+    def _inject(self, fault: str, file_size: int, elapsed_s: float) -> None:
+        network, rng = self.traffic.network, self.rng
+        bank, service = network.redundant_bank, rng.choice(list(LEASES))
+        victim = rng.choice([bank.find_lease_holder(service), rng.choice(bank.instances)])
+        if fault != "kill" and (rng.random() < 0.5 or fault != "freeze"):
+            service = ""
+        target = "" if fault in ("failover", "restart") else f"instance {victim.name} {service}"
+        print(f"{time.strftime('%X')} {elapsed_s:5.0f} s  {fault} {target}", flush=True)
+        if rng.random() < 0.7:
+            self.traffic.send_file(bank.bic, file_size, victim.get_relay_port(bank.gateway_port))
+        else:
+            self.traffic.send_file(network.bank_a.bic, file_size)
+        time.sleep(rng.uniform(0.0, 0.2 + file_size / 400))
+        self._disrupt(fault, victim, service)
+        bank.wait_until_ready()
+
+    def _disrupt(self, fault: str, victim: BankInstance, service: str) -> None:
+        network, downtime_s = self.traffic.network, self.rng.uniform(0.0, self.outage_s / 6)
+        match fault:
+            case "destroy":
+                victim.destroy()
+                time.sleep(downtime_s)
+                victim.start()
+            case "kill":
+                with victim.interrupt(signal.SIGKILL, service):
+                    time.sleep(downtime_s)
+            case "freeze":
+                with victim.interrupt(signal.SIGSTOP, service):
+                    time.sleep(self.outage_s)
+            case "cut":
+                with victim.cut_network():
+                    time.sleep(self.outage_s)
+            case "failover":
+                network.cluster.fail_over()
+            case _:
+                for instance in network.redundant_bank.instances:
+                    instance.restart()
+                for name, party in network.consortium.node_owners.items():
+                    party.signal(name, signal.SIGTERM)
+                    party.start(name)
+                    party.wait_ready(name)
+                network.bank_a.restart()
+
+
+def format_problems(problems: list[str]) -> str:
+    """Return the count and a few examples of each kind of discrepancy."""
+    lines = []
+    for kind, count in Counter(problem.partition(":")[0] for problem in problems).items():
+        examples = [problem for problem in problems if problem.startswith(kind)][:EXAMPLES_MAX]
+        lines += [f"{count} x {kind}", *(f"  {example}" for example in examples)]
+    return "\n".join(lines)
+
+
+def main(arguments: list[str]) -> int:
+    parser = argparse.ArgumentParser("chaos", description=__doc__)
+    parser.add_argument("--minutes", type=float, default=10.0)
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6))
+    parser.add_argument("--outage", type=float, default=60.0, help="seconds of a freeze or a cut")
+    parser.add_argument("--confidential", action="store_true", help="use a confidential network")
+    options = parser.parse_args(arguments)
+    folder = Path(tempfile.mkdtemp(prefix="tallystick-chaos-"))
+    print(f"seed {options.seed}; the logs are in {folder}, and are kept on failure", flush=True)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the servers
+    try:
+        with run_hubs(folder, options.seed, options.confidential, PRUNING_VALIDITY_S) as traffic:
+            campaign = Campaign(traffic, random.Random(f"faults {options.seed}"), options.outage)
+            problems = campaign.run(options.minutes)
+    except ScriptError as error:
+        print(f"error: {error}", file=sys.stderr)
+        return 1
+    print(campaign.summarize())
+    if problems:
+        print(format_problems(problems), file=sys.stderr)
+        return 1
+    print("every status, delivery, notification and balance agrees with the ledger")
+    shutil.rmtree(folder)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,115 @@
+"""Compares what the hubs sent and received with the ledger."""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from localnet.https_hub import Event
+from localnet.hub_messages import Order
+
+PAYMENT, RETURN = "pacs.008", "pacs.004"
+RECALLED: Final = "RJCT DS02"
+
+_INTERIM_CODES: Final = ("PDNG", "PDCR")
+
+
+class Transfer(NamedTuple):
+    """A settled payment between two banks, which are named by their BICs."""
+
+    kind: str
+    uetr: str
+    payer: str
+    payee: str
+    amount_minor: int
+
+    @classmethod
+    def from_order(cls, order: Order) -> "Transfer":
+        banks = order.debtor.bic, order.creditor.bic
+        return cls(order.message_type[:8], order.uetr, *banks, order.amount_minor)
+
+
+@dataclass(slots=True)
+class HubRecords:
+    """Everything that the hubs sent and received."""
+
+    orders: list[Order] = field(default_factory=list)
+    """The payments and returns that a gateway has stored, or that are resent until one has."""
+    recalls: dict[str, bool] = field(default_factory=dict)
+    """By UETR, whether the recall was sent before its payment was confirmed."""
+    events: dict[Event, float] = field(default_factory=dict)
+    """When each first arrived."""
+
+
+def audit(
+    records: HubRecords,
+    ledger: Sequence[Transfer],
+    balances: Mapping[str, Collection[int]],
+    opening_minor: int,
+) -> list[str]:
+    """Return every discrepancy. `balances` has each bank's balance from every source."""
+    codes: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
+    """The final codes in responses and in the outbox, by message type and UETR."""
+    outbox_counts: Counter[tuple[str, str]] = Counter()
+    for event in records.events:
+        if event.kind in ("pacs.002", "camt.029") and not event.code.startswith(_INTERIM_CODES):
+            key = event.about or event.kind, event.uetr
+            codes[key].add(event.code)
+            outbox_counts[key] += bool(event.id)
+    ordered, settled = set(map(Transfer.from_order, records.orders)), Counter(ledger)
+    problems = [f"paid {count} times: {entry}" for entry, count in settled.items() if count > 1]
+    problems += [f"paid without an order: {entry}" for entry in settled.keys() - ordered]
+    problems += [f"refused: {event}" for event in records.events if event.kind == "admi.002"]
+    recalls = [("camt.029", uetr) for uetr in records.recalls]
+    for key in *(entry[:2] for entry in ordered), *recalls:
+        if outbox_counts[key] != 1 or len(codes[key]) != 1:
+            count = "several" if outbox_counts[key] else "no"
+            problems.append(f"{count} final statuses in the outbox: {key} {sorted(codes[key])}")
+    for entry in ordered:
+        is_recalled = entry.kind == PAYMENT and entry.uetr in records.recalls
+        for code in codes[entry[:2]]:
+            if (code == "ACSC") != (entry in settled):
+                problems.append(f"status contradicts the ledger: {code} for {entry}")
+            elif code != "ACSC" and not (is_recalled and code == RECALLED):
+                problems.append(f"wrongly declined: {code} for {entry}")
+    settled_keys = {entry[:2] for entry in settled}
+    for uetr, is_early in records.recalls.items():
+        is_undone = ((PAYMENT, uetr) in settled_keys) == ((RETURN, uetr) in settled_keys)
+        for code in codes["camt.029", uetr]:
+            # Every recall is accepted, unless it has overtaken its payment.
+            if not (is_undone if code == "CNCL" else is_early and not is_undone):
+                problems.append(f"recall contradicts the ledger: {code} for {uetr}")
+    problems += _compare_deliveries(records.events, settled)
+    problems += _compare_balances(records.events, ledger, balances, opening_minor)
+    return problems
+
+
+def _compare_deliveries(events: Collection[Event], settled: Collection[Transfer]) -> Iterator[str]:
+    """Each payment has one message and two notifications. A repeat must have the same id."""
+    expected: Counter[tuple[str, str, str, int]] = Counter()
+    for kind, uetr, payer, payee, amount_minor in settled:
+        expected[payee, kind, uetr, amount_minor] += 1
+        expected[payee, "camt.054", uetr, amount_minor] += 1
+        expected[payer, "camt.054", uetr, -amount_minor] += 1
+    actual = Counter(
+        (event.bic, event.kind, event.uetr, event.amount_minor)
+        for event in events
+        if event.uetr and event.kind in (PAYMENT, RETURN, "camt.054")
+    )
+    yield from (f"missing {key[1]}: {key}" for key in expected - actual)
+    yield from (f"surplus {key[1]}: {key}" for key in actual - expected)
+
+
+def _compare_balances(
+    events: Collection[Event],
+    ledger: Sequence[Transfer],
+    balances: Mapping[str, Collection[int]],
+    opening_minor: int,
+) -> Iterator[str]:
+    for bic, reported in balances.items():
+        received = sum(entry.amount_minor for entry in ledger if entry.payee == bic)
+        paid = sum(entry.amount_minor for entry in ledger if entry.payer == bic)
+        expected = opening_minor + received - paid
+        notified = sum(e.amount_minor for e in events if (e.bic, e.kind) == (bic, "camt.054"))
+        if {*reported, notified} != {expected}:
+            yield f"balance differs: {bic} has {reported} and was told {notified}, not {expected}"

@@ -1,0 +1,210 @@
+"""Steady, seeded traffic between the hubs of a production network with a redundant bank."""
+
+import random
+import sqlite3
+import threading
+import time
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import replace
+from datetime import UTC, datetime
+from decimal import Decimal
+from functools import partial
+from itertools import cycle, permutations
+from pathlib import Path
+from typing import Final
+
+from localnet import hub_messages
+from localnet.consortium import Consortium
+from localnet.https_hub import Event, HttpsHub
+from localnet.hub_audit import PAYMENT, HubRecords, Transfer, audit
+from localnet.hub_messages import Customer, Order
+from localnet.network import BUSY_S, ScriptError
+from localnet.production import OPENING_BALANCE, ProductionNetwork
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
+
+MIX: Final = (*("payment",) * 5, "once", "once", "pain.001", "return", "recall", "early recall")
+"""The kinds of submission, which take turns. `once` is a payment that the hub never resends."""
+AMOUNT_MINOR_MAX: Final = 500
+"""Keeps hours of traffic within the gateways' daily signing limits."""
+CUSTOMERS: Final = 25
+REQUESTS_MAX: Final = 256
+AUDIT_INTERVAL_S: Final = 2.0
+
+_PAYMENTS: Final = """
+    SELECT id, payer, payee, amount_minor FROM v1_payments
+    WHERE status = 'SETTLED' AND payer IN (?1, ?2) AND payee IN (?1, ?2)
+"""
+_BALANCE: Final = "SELECT balance_minor FROM v1_balances WHERE asset = 'EUR' AND account = '{}'"
+
+
+class HubTraffic:
+    """Both hubs. Each returns a payment if it is recalled, or if its text asks for that."""
+
+    def __init__(self, network: ProductionNetwork, seed: int) -> None:
+        self.network = network
+        self.records = HubRecords()
+        self.sent_s: dict[Order, float] = {}
+        self.unconfirmed: list[Sequence[Order]] = []
+        """The submissions that got no response, are not resent, and are not known to be stored."""
+        self._rng, self._lock = random.Random(seed), threading.RLock()
+        self._is_finished, self._is_closed = threading.Event(), threading.Event()
+        self.hubs = {b.bic: HttpsHub(b, self._receive, self._is_closed) for b in network.banks}
+        self._customers = {bic: self._generate_customers(bic) for bic in self.hubs}
+        self._payments: dict[str, Order] = {}
+        self._returned: set[str] = set()
+        self._pool = ThreadPoolExecutor(REQUESTS_MAX)
+        self._tasks: list[Future[None]] = []
+
+    def start(self, per_s: float, mix: Sequence[str] = MIX) -> None:
+        """Start both hubs. Each makes `per_s` submissions a second."""
+        for hub in self.hubs.values():
+            self._spawn(hub.consume_outbox)
+        self._spawn(partial(self._send_steadily, per_s, mix, random.Random(self._rng.random())))
+
+    def close(self) -> None:
+        self._is_finished.set()
+        self._is_closed.set()
+        self._pool.shutdown(cancel_futures=True)
+
+    def send_file(self, payer: str, count: int, port: int = 0) -> None:
+        """Submit a file of pacs.008 messages or a pain.001, which is resent or not, by chance."""
+        orders = [self._generate_order(payer, self._rng) for _ in range(count)]
+        is_initiation, resends = self._rng.random() < 0.5, self._rng.random() < 0.7
+        self._spawn(partial(self._submit, orders, is_initiation, resends, port))
+
+    def finish(self) -> list[str]:
+        """Stop sending, and return the discrepancies that remain once nothing changes any more."""
+        self._is_finished.set()
+        previous, changed_s = None, time.monotonic()
+        while True:
+            time.sleep(AUDIT_INTERVAL_S)
+            is_idle = self.count_tasks() == len(self.hubs)
+            problems = self._audit() + ["unanswered requests: the hubs still resend"] * (
+                not is_idle
+            )
+            if (state := (len(self.records.events), len(problems))) != previous:
+                previous, changed_s = state, time.monotonic()
+            elif not problems or time.monotonic() > changed_s + BUSY_S:
+                return problems
+
+    def count_tasks(self) -> int:
+        """Return the number of running tasks. Raise the error of any that has failed."""
+        with self._lock:
+            for task in [task for task in self._tasks if task.done()]:
+                self._tasks.remove(task)
+                task.result()
+            return len(self._tasks)
+
+    def copy_records(self) -> HubRecords:
+        with self._lock:
+            records = self.records
+            return HubRecords([*records.orders], {**records.recalls}, {**records.events})
+
+    def _audit(self) -> list[str]:
+        """Read the payments from the books of bank-a, and the balances from the nodes and from the
+        books of the redundant bank.
+        """
+        for orders in list(self.unconfirmed):
+            if self.hubs[orders[0].debtor.bic].is_stored(orders[0].uetr):
+                self.unconfirmed.remove(orders)
+                self.records.orders += orders
+        banks, bank_b = self.network.banks, self.network.bank_b
+        bics = {bank.settlement_account: bank.bic for bank in banks}
+        path = self.network.bank_a.books_config.with_name("books.sqlite")
+        with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=BUSY_S)) as books:
+            rows = books.execute(_PAYMENTS, list(bics)).fetchall()
+        ledger = []
+        for id_, payer, payee, amount_minor in rows:
+            kind, uetr, _ = parse_uetr_id(bytes.fromhex(id_)) or ("", id_, 0)
+            ledger.append(Transfer(kind, uetr, bics[payer], bics[payee], amount_minor))
+        balances = {bank.bic: [bank.fetch_balance_minor()] for bank in banks}
+        primary = self.network.cluster.find_primary_server()
+        indexed_minor = primary.execute_sql(_BALANCE.format(bank_b.settlement_account), "books")
+        balances[bank_b.bic].append(int(indexed_minor))
+        return audit(self.copy_records(), ledger, balances, int(Decimal(OPENING_BALANCE) * 100))
+
+    def _send_steadily(self, per_s: float, mix: Sequence[str], rng: random.Random) -> None:
+        for kind in cycle(rng.sample(mix, len(mix))):
+            for payer in self.hubs:
+                if self._is_finished.wait(1 / per_s / len(self.hubs)):
+                    return
+                count = rng.randint(2, 5) if kind == "pain.001" else 1
+                orders = [self._generate_order(payer, rng, kind) for _ in range(count)]
+                if kind == "early recall":
+                    self._spawn(partial(self._recall, orders[0], True, rng.uniform(0.0, 0.3)))
+                self._spawn(partial(self._submit, orders, kind == "pain.001", kind != "once"))
+
+    def _submit(
+        self, orders: Sequence[Order], is_initiation: bool, resends: bool, port: int = 0
+    ) -> None:
+        first, today = orders[0], datetime.now(UTC).date()
+        if is_initiation:
+            text = hub_messages.render_initiation(orders, today)
+        elif first.message_type == hub_messages.RETURN:
+            text = hub_messages.render_return(first, today, "FOCR")
+        else:
+            text = "".join(hub_messages.render_transfer(order, today) for order in orders)
+        with self._lock:
+            self.sent_s |= dict.fromkeys(orders, time.monotonic())
+        is_confirmed = self.hubs[first.debtor.bic].submit(text, resends, port)
+        with self._lock:
+            if is_confirmed:
+                self.records.orders += orders
+            else:
+                self.unconfirmed.append(orders)
+        if first.text == "recall":
+            self._recall(first, False)
+
+    def _recall(self, order: Order, is_early: bool, delay_s: float = 0.0) -> None:
+        time.sleep(delay_s)
+        with self._lock:
+            self.records.recalls[order.uetr] = is_early
+        self.hubs[order.debtor.bic].submit(hub_messages.render_recall(order))
+
+    def _receive(self, event: Event) -> None:
+        with self._lock:
+            self.records.events.setdefault(event, time.monotonic())
+            order = self._payments.get(event.uetr)
+            if order is None or event.uetr in self._returned:
+                return
+            if event.kind == "camt.056" or (event.kind, order.text) == (PAYMENT, "return"):
+                self._returned.add(event.uetr)
+                order = replace(order, debtor=order.creditor, creditor=order.debtor)
+                order = replace(order, message_type=hub_messages.RETURN, text="")
+                self._spawn(partial(self._submit, [order], False, True))
+
+    def _generate_order(self, payer: str, rng: random.Random, text: str = "Invoice") -> Order:
+        payee = dict(permutations(self.hubs))[payer]
+        uetr = str(uuid.UUID(int=rng.getrandbits(128), version=4))
+        customers = rng.choice(self._customers[payer]), rng.choice(self._customers[payee])
+        self._payments[uetr] = Order(uetr, *customers, rng.randint(1, AMOUNT_MINOR_MAX), text)
+        return self._payments[uetr]
+
+    def _generate_customers(self, bic: str) -> list[Customer]:
+        names = (f"Pia Ehrlich {number}" for number in range(CUSTOMERS))
+        return [hub_messages.generate_customer(name, bic, self._rng) for name in names]
+
+    def _spawn(self, task: Callable[[], None]) -> None:
+        with self._lock:
+            if not self._is_closed.is_set():
+                self._tasks.append(self._pool.submit(task))
+
+
+@contextmanager
+def run_hubs(
+    folder: Path, seed: int, is_confidential: bool, validity_s: int
+) -> Iterator[HubTraffic]:
+    """Run a production network with a redundant bank, and yield its hubs, which are not started."""
+    network = ProductionNetwork(
+        Consortium(folder), is_confidential, validity_s=validity_s, is_redundant=True
+    )
+    with ExitStack() as stack:
+        stack.callback(network.stop)
+        network.found()
+        network.start_banks({"deliver_to": "https"})
+        if network.fallbacks:
+            raise ScriptError("; ".join(network.fallbacks))
+        yield stack.enter_context(closing(HubTraffic(network, seed)))

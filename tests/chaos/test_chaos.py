@@ -1,0 +1,30 @@
+"""A short run of `./scripts/chaos`, with each kind of fault once."""
+
+import os
+import random
+
+import pytest
+
+import chaos
+from localnet.hub_traffic import run_hubs
+
+SEED = 1
+
+
+@pytest.mark.skipif("TALLYSTICK_SERVICES" not in os.environ, reason="requires Patroni and HAProxy")
+@pytest.mark.timeout(1_200)
+def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path):
+    is_confidential = os.environ.get("TALLYSTICK_TEST_FORM") == "confidential"
+    with run_hubs(tmp_path, SEED, is_confidential, validity_s=86_400) as traffic:
+        primary = traffic.network.cluster.find_primary_server()
+        assert (
+            '"synchronous_mode_strict": true' in (primary.data / "patroni.dynamic.json").read_text()
+        )
+        campaign = chaos.Campaign(traffic, random.Random(SEED), outage_s=7.0)
+        problems = campaign.run(minutes=0)
+    print(campaign.summarize())
+    assert not problems, chaos.format_problems(problems)
+    assert campaign.fault_counts == dict.fromkeys(chaos.FAULTS, 1)
+    assert len({(order.debtor.bic, order.message_type) for order in traffic.records.orders}) == 4
+    assert traffic.records.recalls
+    assert traffic.hubs[traffic.network.bank_b.bic].failure_times_s
