@@ -78,6 +78,8 @@ class InFlightPayments:
                 inspect(in_flight.history, payment)
             _record_as_settled(in_flight.history, payment)
         else:
+            # A payment that another instance assessed can be older than the history.
+            payment = replace(payment, time_ms=max(payment.time_ms, self.history.time_ms))
             features = self.history.compute_features(payment)
             if inspect is not None:
                 inspect(self.history, payment)

@@ -131,7 +131,8 @@ class ScoreRequestHandler:
             accounts = await self._load_accounts(payments, True)
             customers = await self._read_customers(payments)
             for digest, payment, time_ms in batch:
-                for leg in own_legs(payment) if payment.account in accounts else ():
+                is_live = time_ms + self._attester.validity_ms >= self._scorer.history.time_ms
+                for leg in own_legs(payment) if is_live and payment.account in accounts else ():
                     observed = self._build_observed_payment(0, digest, leg, accounts, time_ms)
                     self._in_flight.compute_features(observed)
                     self._should_hold(observed, payment.id, customers)

@@ -122,6 +122,14 @@ def test_in_flight_features_match_streamed_features():
     assert in_flight_features == [item.features for item in streamed]
 
 
+def test_in_flight_payment_of_another_instance_may_be_older_than_the_history():
+    scorer = warmed_scorer(small_model())
+    in_flight = InFlightPayments(scorer.history, 300_000)
+    first, second = reposition_payments(scorer, [sample_payments()[-1]] * 2)
+    in_flight.compute_features(replace(first, time_ms=scorer.history.time_ms - 1_000))
+    assert in_flight.compute_features(second) != scorer.history.compute_features(second)
+
+
 def test_unordered_in_flight_payment_expires():
     scorer = warmed_scorer(small_model())
     in_flight = InFlightPayments(scorer.history, 1_500)
