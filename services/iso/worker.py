@@ -50,6 +50,8 @@ batch, instead of each paying for its own requests and commits.
 """
 RECHECK_MS: Final = 5_000
 """Delay before rechecking a message whose outcome is unknown."""
+FIRST_RECHECK_MS: Final = 500
+"""The same while a payment is younger than `RECHECK_MS`, in which time a failover ends."""
 RECALL_RECHECK_MS: Final = 30_000
 """Delay before rechecking an undecided recall."""
 HELD_RECHECK_MS_MAX: Final = 60_000
@@ -342,7 +344,9 @@ class GatewayWorker:
             elif verdict.is_waiting or age_ms > self._open_after_ms:
                 pending.append((row, message, verdict.text or OUTCOME_UNKNOWN_TEXT))
             steps = max(1, age_ms // (10 * RECHECK_MS)) if verdict.is_waiting else 1
-            by_delay[min(HELD_RECHECK_MS_MAX, steps * RECHECK_MS)].append(number)
+            delay_ms = min(HELD_RECHECK_MS_MAX, steps * RECHECK_MS)
+            is_new = age_ms < RECHECK_MS and not (verdict.is_waiting or verdict.is_warning)
+            by_delay[FIRST_RECHECK_MS if is_new else delay_ms].append(number)
         await parts.answers.send_pending_statuses(pending)
         await parts.answers.send_warnings(warnings)
         for delay_ms, numbers in by_delay.items():

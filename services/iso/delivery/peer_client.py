@@ -21,6 +21,12 @@ CONTENT_TYPE: Final = "application/octet-stream"
 CONNECT_TIMEOUT_S: Final = 10.0
 REQUEST_TIMEOUT_S: Final = 30.0
 """Timeout for a whole request, in which the receiver parses, encrypts and stores 500 messages."""
+HEDGE_DELAYS_S: Final = (1.0, 1.0, 2.0, 4.0)
+"""Silences after which an envelope is also sent on a new connection. A load balancer gives that to
+another instance, whereas the connections to a frozen or disconnected one only time out.
+"""
+HEDGE_BYTES_PER_S: Final = 100_000
+"""The delays grow with an envelope's size, so that a slow link rarely carries it twice."""
 PROBLEM_LENGTH_MAX: Final = 300
 
 
@@ -32,15 +38,37 @@ class GatewayClient:
     """A pool of connections to other banks' gateways."""
 
     def __init__(self) -> None:
-        self._session: aiohttp.ClientSession | None = None
+        self._sessions: dict[bool, aiohttp.ClientSession] = {}
         self._contexts: dict[bytes, ssl.SSLContext] = {}
 
     async def post_envelope(self, descriptor: GatewayDescriptor, envelope: bytes) -> bytes:
         """Post an envelope and return the response body, raising `GatewayUnavailable` on any
-        failure.
+        failure. The receiver stores a repeated envelope once, and gives the same response.
         """
+        tasks: list[asyncio.Task[bytes]] = []
         try:
-            async with self._get_session().post(
+            for delay_s in (*HEDGE_DELAYS_S, REQUEST_TIMEOUT_S):
+                session = self._get_session(is_hedge=bool(tasks))
+                tasks.append(asyncio.create_task(self._post(session, descriptor, envelope)))
+                timeout_s = delay_s * (1 + len(envelope) / HEDGE_BYTES_PER_S)
+                running = [task for task in tasks if not task.done()]
+                await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
+                for task in tasks:
+                    if task.done() and task.exception() is None:
+                        return task.result()
+                if tasks[0].done():
+                    break
+            return await tasks[0]
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def _post(
+        self, session: aiohttp.ClientSession, descriptor: GatewayDescriptor, envelope: bytes
+    ) -> bytes:
+        try:
+            async with session.post(
                 descriptor.url + PATH,
                 data=envelope,
                 headers={"Content-Type": CONTENT_TYPE},
@@ -64,21 +92,23 @@ class GatewayClient:
         return body
 
     async def close(self) -> None:
-        if self._session is not None:
-            await self._session.close()
+        for session in self._sessions.values():
+            await session.close()
             await asyncio.sleep(0)
 
-    def _get_session(self) -> aiohttp.ClientSession:
-        if self._session is None:
-            self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit_per_host=4),
+    def _get_session(self, *, is_hedge: bool) -> aiohttp.ClientSession:
+        if is_hedge not in self._sessions:
+            self._sessions[is_hedge] = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(
+                    limit_per_host=16 if is_hedge else 4, force_close=is_hedge
+                ),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 trust_env=False,
                 timeout=aiohttp.ClientTimeout(
                     total=REQUEST_TIMEOUT_S, sock_connect=CONNECT_TIMEOUT_S
                 ),
             )
-        return self._session
+        return self._sessions[is_hedge]
 
     def _get_tls_context(self, key_hash: bytes) -> ssl.SSLContext:
         """Return the TLS context pinned to a key. Contexts are cached so that connections are

@@ -16,7 +16,11 @@ from tallystick.services.iso import worker
 from tallystick.services.iso.delivery import atomic_folder
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.intake import inbox
-from tallystick.services.iso.messages.payment_status import gateway_rejection_status
+from tallystick.services.iso.messages.payment_status import (
+    PENDING,
+    Verdict,
+    gateway_rejection_status,
+)
 from tallystick.services.iso.reports.legacy_output import take_over_output
 from tallystick.services.iso.store import message_store, outbox_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
@@ -116,6 +120,16 @@ async def test_unprocessed_payments_are_reported_pending_once(gateway_per_databa
     assert gateway.read_statuses() == {}
     await gateway.process_due()
     assert gateway.read_statuses() == dict.fromkeys(make_uetrs(3), "ACSC")
+
+
+async def test_only_a_new_payment_is_retried_quickly(bank):
+    bank.payments.verdict = lambda *_: Verdict(PENDING)
+    await bank.take(payment_xml(*make_uetrs(1)))
+    for age_ms, due_count in (0, 1), (worker.RECHECK_MS, 0):
+        bank.now_ms += age_ms
+        await bank.process_due()
+        bank.now_ms += worker.FIRST_RECHECK_MS
+        assert len(await read_due_rows(bank)) == due_count
 
 
 async def test_late_rejection_is_never_published(bank):

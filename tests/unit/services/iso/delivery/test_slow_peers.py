@@ -4,13 +4,15 @@ import asyncio
 
 import pytest
 
-from tallystick.services.iso.delivery import handovers
+from tallystick.services.iso.delivery import handovers, peer_client
 from tallystick.services.iso.delivery.handovers import TimeLimitedSender
 from tallystick.services.iso.delivery.sender import (
     DeliveryFailure,
     OutboundNotice,
     OutboundPayment,
 )
+from tests.books.ledgers import ALDER, BIRCH
+from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
 
 SLOW, QUICK = 2, 3
 
@@ -73,3 +75,24 @@ async def test_slow_recall_is_postponed_and_cancelled_on_close():
     (task,) = background._notices.running
     await background.close()
     assert task.cancelled()
+
+
+async def test_envelope_that_a_frozen_instance_has_taken_is_sent_again(
+    fake_ledger, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(peer_client, "HEDGE_DELAYS_S", [0.05])
+    payment = make_outbound_payment(
+        fake_ledger, *map(fake_ledger.get_root_holder, (ALDER, BIRCH)), 1
+    )
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        handle, thawed = birch.receiver.handle, asyncio.Event()
+
+        async def freeze_once(request):
+            birch.receiver.handle = handle
+            await thawed.wait()
+            return await handle(request)
+
+        birch.receiver.handle = freeze_once
+        (result,) = await alder.sender.hand_over(BIRCH, [payment])
+        thawed.set()
+        assert isinstance(result, bytes)
