@@ -1,6 +1,6 @@
 """The command `tallystick network move`."""
 
-from contextlib import suppress
+import re
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -27,10 +27,13 @@ from tallystick.cli.site.files import (
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.network.transport.tls import spki_hash
-from tallystick.network.wire.errors import OperationalError
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_lock import is_folder_locked
+from tallystick.server.config import decode_text
+from tallystick.wallet.core.change_file import read_toml
 
+_GATEWAY_SETTING: Final = r"(?m)^[ \t]*gateway[ \t]*=[ \t]*[^\s#]+"
 _WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104  # only compared
 
 
@@ -88,24 +91,28 @@ class _Site:
 
     def move_gateway(self) -> bool:
         """Move the gateway if it was at the party's address. Return whether it is published."""
-        bank_file, config = (
-            self._party.path / SETTINGS_FILE,
-            BankFolder(self._party.path).gateway_config,
-        )
-        settings = read_text_and_values(bank_file)[1]
-        with suppress(KeyError, ValueError):
-            address = HostPort.parse(settings["gateway"])
-            if address.host in (self._old_host, self._host):
-                edit_settings(bank_file, {"gateway": str(HostPort(self._host, address.port))})
-                listen = str(HostPort(select_listen_address(self._host), address.port))
-                old_listen = read_text_and_values(config)[1]["listen"]
-                if old_listen != listen and not (
-                    settings.get("gateway_listen") or "instance" in settings
-                ):
-                    edit_settings(config, {"listen": listen})
-                    self.restarts.append("gateway")
-                return True
-        return False
+        bank_file = self._party.path / SETTINGS_FILE
+        config = BankFolder(self._party.path).gateway_config
+        if not bank_file.exists():
+            return False
+        try:
+            settings, _ = read_toml(bank_file.read_bytes())  # it accepts more than TOML does
+            address = HostPort.parse(str(settings.get("gateway", "")).strip())
+        except (Refused, ValueError):
+            raise OperationalError(
+                f"{bank_file} is invalid; `tallystick bank setup --dry-run` shows why"
+            ) from None
+        if address.host not in (self._old_host, self._host):
+            return False
+        line = f'gateway = "{HostPort(self._host, address.port)}"'
+        text = re.sub(_GATEWAY_SETTING, line, decode_text(bank_file.read_bytes()), count=1)
+        write_output(bank_file, text.encode())
+        listen = str(HostPort(select_listen_address(self._host), address.port))
+        is_derived = not (settings.get("gateway_listen") or "instance" in settings)
+        if is_derived and read_text_and_values(config)[1].get("listen", listen) != listen:
+            edit_settings(config, {"listen": listen})
+            self.restarts.append("gateway")
+        return config.exists()
 
     def move_servers(self, node_file: Path | None) -> None:
         """Update the settings of the node and the books service, and the network files."""
