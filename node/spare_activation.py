@@ -128,7 +128,9 @@ class ActivationRelay:
         root = account_id(self._network.chain, bank, 0)
         if not activation.witnesses:
             record = require_present(self._node.reader.account(root), "a bank has no root account")
-            return ActivationStatus(account=root, keys=record.keys, threshold=record.threshold)
+            return ActivationStatus(
+                account=root, keys=tuple(record.keys), threshold=record.threshold
+            )
         if activation.account != root:
             return ActivationStatus(reason=RejectReason.FOREIGN_ACCOUNT.code)
         (answer,) = await self._submitter.submit([raw], Wait.FINAL, bank, ORDERING_TIMEOUT_S)
