@@ -22,6 +22,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.api.app import make_app
 from tallystick.node.api.assessment_rules import LedgerAssessmentRules
+from tallystick.node.api.base_state import STATE_TABLES
 from tallystick.node.api.credential_expiry import iter_node_expiries
 from tallystick.node.api.dependencies import ApiDependencies, Network
 from tallystick.node.api.metrics import NodeRequestMetrics
@@ -186,6 +187,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             survey_validators=shared.build_surveyor(replica.ledger, signer, driver).survey,
             arrivals=driver.final_blocks,
             ledger_rows=partial(store.export, BACKED_UP, WIRE_CHUNK_BYTES),
+            state_rows=partial(store.export, STATE_TABLES, WIRE_CHUNK_BYTES),
             waits=lambda account, payment_id: replica.pool.has_key(account + payment_id),
             **shared.common_dependencies,
         )
@@ -211,8 +213,8 @@ def _match_keys_to_ledger(config: NodeConfig, ledger: Ledger, keys: ValidatorKey
 def _build_validator_app(dependencies: ApiDependencies, replica: Replica) -> web.Application:
     if not dependencies.confidential:
         return make_app(dependencies, ROUTES)
-    replica.reader.recent_writes = RecentWrites()
-    return make_app(dependencies, confidential_routes())
+    writes = replica.reader.recent_writes = RecentWrites()
+    return make_app(replace(dependencies, recent_writes=writes), confidential_routes())
 
 
 def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed:
@@ -240,6 +242,7 @@ def compose_observer(config: NodeConfig, clock: Clock | None = None) -> Composed
             submitter=None,
             arrivals=driver.final_blocks,
             audit=observer.findings,
+            state_rows=partial(store.export, STATE_TABLES, WIRE_CHUNK_BYTES),
             **shared.common_dependencies,
         )
         listener = shared.build_api_server(dependencies, make_observer_app(dependencies))

@@ -151,9 +151,9 @@ BOOKS_ALARMS: Final = (
         Severity.TICKET,
         'tallystick_books_open_alarms{kind="history-gone"} > 0',
         0,
-        "No node has the blocks that {{ $labels.node }} needs next",
-        "The books service cannot continue, or lacks findings on incoming payments, until an "
-        "operator makes these blocks available.",
+        "No node has the blocks that {{ $labels.node }} lacks",
+        "Payments with an id and event streams are paused, or findings on incoming payments are "
+        "missing, until an operator fills the gap.",
     ),
     AlertRule(
         "FalseFeed",

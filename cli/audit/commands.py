@@ -17,7 +17,7 @@ from tallystick.cli.audit.extra import require_module
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.ledger.commands import KeyOption
 from tallystick.cli.operator_support.options import Json, OptionalGenesis
-from tallystick.cli.operator_support.output import fail
+from tallystick.cli.operator_support.output import fail, print_result
 
 audit_app = top_level_group("audit")
 
@@ -118,6 +118,46 @@ def export(
 
     block_sources = Sources(sources or (), config, genesis, key or (), token, node, certificate)
     export_days(block_sources, to, None if through is None else through.date(), as_json)
+
+
+@audit_app.command("export-blocks")
+def export_blocks(
+    out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The file to create.")],
+    first: Annotated[int, typer.Option("--from", min=1, metavar="HEIGHT", help="First block.")],
+    last: Annotated[int, typer.Option("--to", min=1, metavar="HEIGHT", help="Last block.")],
+    sources: Annotated[
+        list[Path] | None,
+        typer.Argument(metavar="[DIR]...", help="Data directories, backups and archives."),
+    ] = None,
+    config: Annotated[
+        Path | None, typer.Option("--config", help="A stopped node's node.toml.")
+    ] = None,
+    genesis: OptionalGenesis = None,
+    key: KeyOption = None,
+    as_json: Json = False,
+) -> None:
+    """Write blocks to a file for `books fill-gaps`. It is not encrypted, and has every bank's
+    payments.
+    """
+    from tallystick.cli.audit.history_sources import open_history
+    from tallystick.node.maintenance.replay import block_export
+    from tallystick.node.maintenance.replay.problems import ReplayError
+
+    if last < first:
+        fail("--to must not be below --from")
+    with open_history(sources or (), config, genesis, key or ()) as (history, _):
+        out.touch(mode=0o600, exist_ok=False)
+        try:
+            with out.open("wb") as file:
+                height = block_export.export_blocks(history, first, last, file)
+        except ReplayError as error:
+            out.unlink()
+            fail(str(error.problem))
+    if height < last:
+        out.unlink()
+        fail(f"the sources have no certified block at or after {last:,}")
+    message = f"wrote blocks {first:,} to {height:,} to {out}"
+    print_result(as_json, {"file": str(out), "first": first, "last": height}, message)
 
 
 @audit_app.command("verify")

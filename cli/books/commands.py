@@ -5,6 +5,8 @@ import json
 import sys
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
+from getpass import getuser
 from pathlib import Path
 from typing import Annotated
 
@@ -13,9 +15,10 @@ import typer
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.books_session import (
     read_erased_key_ids,
+    run_with_books,
 )
 from tallystick.cli.operator_support.options import BooksConfigFile, ErasureCertificates, Json
-from tallystick.cli.operator_support.output import CommandError, fail, print_result
+from tallystick.cli.operator_support.output import EXIT_FAILED, CommandError, fail, print_result
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.node.storage.folder_contents import is_folder_unused
@@ -39,6 +42,10 @@ _SCREENING_RESTORED = (
     " add the payees that are newer than the backup, because a missing name cannot be screened."
     " Decide the later hits again, and check the blocked amounts with"
     " `tallystick fraud screening payments`."
+)
+_GAP_RISK = (
+    "Warning: the books cannot tell which ids were used in a gap. Once you accept it, a payment that"
+    " was made there is PAID AGAIN if it is resent, and event streams and notifications skip it."
 )
 
 books_app = top_level_group("books")
@@ -138,6 +145,50 @@ def rebuild(config: BooksConfigFile, as_json: Json = False) -> None:
     document: dict[str, object] = {"height": final_height, "seconds": round(seconds, 1)}
     message = f"rebuilt the tables up to block {final_height:,} in {seconds:.1f} s"
     print_result(as_json, document, message)
+
+
+@books_app.command("fill-gaps")
+def fill_gaps(
+    config: BooksConfigFile,
+    export: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Also read this file from `audit export-blocks`."),
+    ] = None,
+    reason: Annotated[
+        str,
+        typer.Option(
+            "--accept-risk",
+            metavar="REASON",
+            help="Resume payments despite the gaps that remain. A payment that was made in a gap "
+            "can then be paid twice. The reason is recorded.",
+        ),
+    ] = "",
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    as_json: Json = False,
+) -> None:
+    """Fetch the blocks that the books lack, and list the gaps that remain. Exits with 1 if any
+    remains and is not accepted.
+
+    The books service may keep running, and indexes the blocks within a minute.
+    """
+    from tallystick.services.books.app import gap_commands
+
+    note = ""
+    if reason.strip():
+        typer.echo(_GAP_RISK, err=True)
+        if not yes:
+            typer.confirm("Accept this risk?", abort=True, err=True)
+        note = f"{getuser()} accepted the risk of duplicate payments: {reason}"
+    gaps = run_with_books(config, partial(gap_commands.fill_gaps, export=export, acceptance=note))
+    rows = [(gap.first, gap.last_missing, bool(gap.is_accepted or note)) for gap in gaps]
+    lines = [
+        f"Blocks {first:,} to {last:,} are missing{' (accepted)' if is_accepted else ''}."
+        for first, last, is_accepted in rows
+    ]
+    document = [dict(zip(("first", "last", "accepted"), row, strict=True)) for row in rows]
+    print_result(as_json, {"gaps": document}, *(lines or ["No blocks are missing."]))
+    if not all(is_accepted for *_, is_accepted in rows):
+        raise typer.Exit(EXIT_FAILED)
 
 
 @books_app.command("backup")

@@ -254,6 +254,13 @@ def launch(
     configure_only: Annotated[
         bool, typer.Option("--configure-only", help="Only write your configuration and tokens.")
     ] = False,
+    books: Annotated[
+        bool | None,
+        typer.Option(
+            help="Whether you run your books service. If so, which is the default, it is listed in "
+            "network.json, and payments with an id wait for it once the nodes have pruned."
+        ),
+    ] = None,
     timeout: Annotated[
         float, typer.Option(min=0, help="Seconds to wait for the other parties.")
     ] = 3_600,
@@ -271,6 +278,7 @@ def launch(
     from tallystick.cli.founding.bank_template import write_bank_template
     from tallystick.cli.founding.launch import Launch, Waiting
     from tallystick.cli.founding.node_process import is_node_running, needs_snapshot, start_node
+    from tallystick.cli.founding.party_config import set_books_listed
     from tallystick.cli.founding.party_folder import PartyFolder
 
     limit_logging_to_errors()
@@ -279,6 +287,8 @@ def launch(
         founding = _ensure_founder_config(party, exchange)
         if founding is not None and (start_only or from_snapshot):
             raise OperationalError("--start-only and --from-snapshot are not for founders")
+        if books is not None:
+            set_books_listed(party, is_listed=books)
         write_bank_template(party, exchange)
         if configure_only:
             _print_launch_result(party, None, as_json)
@@ -342,6 +352,7 @@ def _print_launch_result(
         lines.append(
             f"  books service     tallystick books run --config {quote(str(paths['books']))}"
         )
+        lines.append("                    (if you will not run it, launch with --no-books)")
     if (bank_file := party.path / "bank.toml").exists():
         lines.append(f"  your bank         fill in {bank_file}, then run: tallystick bank setup")
     print_result(as_json, {"folder": str(party.path), "level": level, **paths}, *lines)

@@ -66,7 +66,7 @@ async def needs_snapshot(config: Path, timeout_s: float, report: Callable[[str],
     if not has_history:
         report(
             "warning: the validators have pruned old blocks, so the node starts from a snapshot. "
-            "Your books service needs those blocks: see docs/operations/found-a-network.md"
+            "Your books service starts from the current state, without earlier history"
         )
     return not has_history
 

@@ -140,6 +140,21 @@ def configure_party(
     _write_json(folder.path / NETWORK_FILE, document)
 
 
+def set_books_listed(folder: PartyFolder, *, is_listed: bool) -> None:
+    """Remove a party's books service from its network.json, or put it back."""
+    path, unlisted_path = folder.path / NETWORK_FILE, folder.path / "books" / "unlisted.json"
+    if not unlisted_path.parent.exists() or unlisted_path.exists() != is_listed:
+        return
+    document = json.loads(path.read_bytes())
+    if is_listed:
+        _write_json(path, document | json.loads(unlisted_path.read_bytes()))
+        unlisted_path.unlink()
+    else:
+        entries = {key: document[key] for key in ("books", "book_shards") if key in document}
+        _write_json(unlisted_path, entries)
+        _write_json(path, document | {key: [] for key in entries})
+
+
 def _write_json(path: Path, document: Mapping[str, object]) -> None:
     write_output(path, json.dumps(document, indent=2).encode() + b"\n")
 

@@ -9,6 +9,7 @@ import typer
 
 from tallystick.cli.ledger.ledger_source import load_keys, load_node_keys, open_node_ledger
 from tallystick.cli.ledger.progress_output import ProgressDisplay
+from tallystick.cli.operator_support.books_coverage import describe_banks_without_books
 from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import EXIT_FAILED, fail, print_result
 from tallystick.network.wire.errors import OperationalError
@@ -25,6 +26,8 @@ def prune_ledger(
     damaged file, if some blocks could not be restored.
     """
     settings = load_node_settings(config)
+    if not restore and (warning := describe_banks_without_books(settings)):
+        typer.echo(f"warning: {warning}", err=True)
     display = ProgressDisplay(as_json)
     try:
         block_archive = Archive(archive, (*load_keys(key_sources), *load_node_keys(settings)))

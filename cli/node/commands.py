@@ -190,6 +190,10 @@ def _run_node(
 
     settings = load_node_settings(path)
     configure_logging(settings.name, settings.log_level)
+    if settings.storage.archive:
+        from tallystick.cli.operator_support.books_coverage import warn_about_banks_without_books
+
+        warn_about_banks_without_books(settings)
     if join:
         from tallystick.cli.node.join import join_from_snapshot
 

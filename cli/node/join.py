@@ -44,7 +44,7 @@ def join_from_snapshot(settings: NodeConfig, as_json: bool) -> None:
 
 
 async def download_ledger(
-    settings: NodeConfig, display: ProgressDisplay, has_signed: bool
+    settings: NodeConfig, display: ProgressDisplay, has_signed: bool, since_ms: int | None = None
 ) -> JoinResult | None:
     """Create the node's ledger from the validators' snapshot. See `join_in_folder`."""
     archive_dir = settings.storage.archive
@@ -59,6 +59,7 @@ async def download_ledger(
             display,
             signed=has_signed,
             archive=None if archive_dir is None else Archive(archive_dir, keys),
+            complete_since_ms=since_ms,
         )
     finally:
         await peers.close()

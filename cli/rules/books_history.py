@@ -21,16 +21,15 @@ from tallystick.services.books.queries.active_limits import get_limits_on_any_sc
 
 
 class BooksHistory(ReplayHistory):
-    """Replay history backed by the books database: all blocks since genesis, with payment
+    """Replay history backed by the books database: all blocks since its last gap, with payment
     references.
     """
-
-    first = 1
 
     def __init__(self, snapshot: ReadSnapshot) -> None:
         if snapshot.shard is not None:
             raise OperationalError(NO_FULL_BLOCKS_MESSAGE)
         self._snapshot = snapshot
+        self.first = snapshot.gaps[-1].last + 1 if snapshot.gaps else 1
         self.genesis = snapshot.genesis
         self.height = snapshot.as_of.height
 

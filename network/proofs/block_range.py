@@ -3,6 +3,7 @@
 Nodes serve such block ranges, and the books service (the indexer) stores them.
 """
 
+from struct import Struct as Layout
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Raw, Struct
@@ -50,6 +51,8 @@ class BlockRange(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 BLOCK_RUN: Final = Codec(BlockRange, bytes_max=RANGE_BYTES_MAX)
+EXPORT_HEADER: Final = Layout(">QQI")
+"""Precedes each compressed range in a block export: its first height, last height and length."""
 
 
 class BlockRangeResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

@@ -7,6 +7,7 @@ from aiohttp import web
 
 from tallystick.node.api import (
     backup,
+    base_state,
     block_feed,
 )
 from tallystick.node.api.cpu_throttle import CpuThrottle
@@ -25,6 +26,7 @@ def make_app(dependencies: ApiDependencies, routes: Sequence[Route]) -> web.Appl
     app = make_application(middleware_parts, routes)
     app[DEPENDENCIES] = dependencies
     app[backup.BACKUP_LOCK] = asyncio.Lock()
+    app[base_state.DOWNLOADERS] = set()
     app[CPU_THROTTLE] = CpuThrottle()
     app[block_feed.LONG_POLLS] = set()
     app.on_shutdown.append(block_feed.end_long_polls)

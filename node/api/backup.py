@@ -70,7 +70,7 @@ async def download_backup(request: web.Request) -> web.StreamResponse:
         )
         chunks = encode_backup_stream(read_rows())
         try:
-            response = await _stream_chunks(request, chunks)
+            response = await stream_chunks(request, chunks)
         except OperationalError as error:
             operation_log.warning("operation", outcome="failed", error=str(error))
             raise
@@ -84,7 +84,7 @@ async def download_backup(request: web.Request) -> web.StreamResponse:
     return response
 
 
-async def _stream_chunks(
+async def stream_chunks(
     request: web.Request, chunks: Generator[bytes, None, None]
 ) -> web.StreamResponse:
     """Stream a generator's chunks to the client, producing each one in a thread."""
@@ -101,7 +101,7 @@ async def _stream_chunks(
             # rows.
             if request.transport is not None:
                 request.transport.abort()
-            raise ConnectionResetError("the client stopped reading the backup") from None
+            raise ConnectionResetError("the client stopped reading the response") from None
         try:
             chunk = await asyncio.to_thread(next, chunks, None)
         except OperationalError:

@@ -59,12 +59,7 @@ async def get_feed(request: web.Request) -> web.Response:
     `SignedFeedSummary`.
     """
     dependencies = request.app[DEPENDENCIES]
-    if not dependencies.confidential:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "This validator serves no feeds. Its operator must set confidential = true.",
-        )
-    bank = _parse_bank(request)
+    bank = parse_feed_bank(request)
     first_height, last_height = _parse_range(request)
     wait_ms = parse_height("wait_ms", request.query.get("wait_ms", "0"))
     needed_height = last_height or first_height
@@ -90,7 +85,13 @@ async def get_feed(request: web.Request) -> web.Response:
     return _build_response(reader.height, page)
 
 
-def _parse_bank(request: web.Request) -> int:
+def parse_feed_bank(request: web.Request) -> int:
+    """Return the bank whose feed is requested. Raises `Refused` unless the caller may have it."""
+    if not request.app[DEPENDENCIES].confidential:
+        raise Refused(
+            RejectReason.BAD_REQUEST,
+            "This validator serves no feeds. Its operator must set confidential = true.",
+        )
     principal, text = request[PRINCIPAL], request.query.get("bank")
     bank = principal.participant if text is None else parse_height("bank", text)
     if bank is None or bank >= 2**32:

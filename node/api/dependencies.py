@@ -29,6 +29,7 @@ from tallystick.node.api.ports import (
     ValidatorOperations,
 )
 from tallystick.node.api.scored_submitter import ScoredSubmitter
+from tallystick.node.core.sync.recent_writes import RecentWrites
 from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.ratelimit.quotas import Quotas
@@ -123,6 +124,10 @@ class ApiDependencies:
     """Returns a snapshot of the certified ledger's durable rows for a backup. May be called from
     another thread.
     """
+    state_rows: Callable[[], Iterator[list[tuple[bytes, bytes]]]] | None = None
+    """Like `ledger_rows`, for `base_state.STATE_TABLES`."""
+    recent_writes: RecentWrites | None = None
+    """The writes of the latest blocks, on a confidential validator."""
     arrivals: BlockWaiter | None = None
     """None if this node does not support long polling for blocks."""
     audit: Callable[[], AuditView] | None = None

@@ -24,6 +24,7 @@ class FraudServiceStatus(Collector):
     """Why the latest model decision could not be applied, or empty if it was."""
     key_problem: str = ""
     """Why the service cannot sign for its account, or empty if it can."""
+    is_history_incomplete: bool = False
     height: int = 0
     lag_ms: int = 0
     payments: int = 0
@@ -98,6 +99,7 @@ class FraudServiceStatus(Collector):
                 "1 while the service is following the books database and scoring payments.",
             ),
             ("active", not self.is_standby, "1 while this instance is not a standby."),
+            ("history_incomplete", self.is_history_incomplete, "1 while the books have a gap."),
             ("height", self.height, "Height up to which all payments have been processed."),
             (
                 "lag_seconds",

@@ -64,6 +64,8 @@ class PaymentBatch:
     """The per-payment limits for the next block, by asset and tier."""
     changed: int
     """Position of the latest ledger change. When it advances, account tiers may have changed."""
+    is_incomplete: bool = False
+    """Whether the books have a gap, whose payments are in no batch."""
 
     @property
     def is_caught_up(self) -> bool:
@@ -123,7 +125,12 @@ def fetch_payments_after(
     last_change_position = snapshot.connection.scalar(last_change_query) or 0
     next_block_caps = get_caps(snapshot.as_of.height + 1)
     return PaymentBatch(
-        payments, end_position, snapshot.as_of, next_block_caps, last_change_position
+        payments,
+        end_position,
+        snapshot.as_of,
+        next_block_caps,
+        last_change_position,
+        bool(snapshot.gaps),
     )
 
 

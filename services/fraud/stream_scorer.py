@@ -210,6 +210,7 @@ class ScoringStream:
         waited_s = max(0.0, time.monotonic() - started_s - cpu_time_s)
         self._backoff_s = BACKOFF_FACTOR * min(cpu_time_s, waited_s)
         self._position = max(self._position, batch.until)
+        self.progress.is_history_incomplete = batch.is_incomplete
         if batch.is_caught_up:
             self.progress.height = batch.as_of.height
         else:

@@ -33,7 +33,7 @@ def prune_past(network: RunningNetwork, height: int, *operators: str) -> None:
     )
 
 
-def test_restored_books_service_needs_enough_unpruned_validators_to_catch_up(
+def test_restored_books_catch_up_or_continue_from_a_signed_base_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with running_network(tmp_path / "net", parameters=PARAMETERS, operators=4) as network:
@@ -84,10 +84,15 @@ def test_restored_books_service_needs_enough_unpruned_validators_to_catch_up(
 
         prune_past(network, payment.height, "operator-c")
         restore_backup()
-        wait_until(lambda: read_alerts(network), "no alert was raised", BUSY_S)
-        assert "needs the signatures of 2 validators" in read_alerts(network)
+        wait_until(lambda: "books are incomplete" in read_alerts(network), "no gap alert", BUSY_S)
         assert "ledger prune --restore" in read_alerts(network)
         assert list_amounts() == ["125"]
+        (balance,) = get(f"/v1/accounts/{account.hex()}/balances")["balances"]
+        assert balance["balance_minor"] == "375"
+        lookup = f"/v1/receipts/{account.hex()}/{bytes(32).hex()}"
+        assert books.call("GET", lookup, token=token).status == 503
+        run_documented_command(f"tallystick books fill-gaps {CONFIG} --accept-risk test --yes")
+        assert books.call("GET", lookup, token=token).status == 404
 
 
 def read_alerts(network: RunningNetwork) -> str:

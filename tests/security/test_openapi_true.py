@@ -238,6 +238,7 @@ def check_get_routes(network: RealNetwork, edge: RawHttpsClient) -> set[str]:
         "checkpoint",
         "absence",
         "feed",  # needs a confidential network; see tests/e2e/test_feed_route.py
+        "feed_base_state",  # needs a confidential network; see tests/e2e/test_feed_recovery.py
         "incoming_findings",  # needs protocol level 4; see tests/e2e/test_controls.py
     }
     return seen

@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.outcomes import ReceiptOutcome
 from tallystick.wallet.errors import (
     Archived,
@@ -100,12 +99,6 @@ class NoOutcome:
 
     def __bool__(self) -> bool:
         return False
-
-
-class _ShardNotConfigured(Unreachable):
-    """Raised when the network file lists no books instance that has the account. Unlike an outage,
-    this lasts, so the wallet must not fall back on the ledger's two days.
-    """
 
 
 class UsedIds:
@@ -194,12 +187,7 @@ class UsedIds:
         if not lookup.is_denied:
             raise Unreachable(lookup.last_failure or "too few validators responded")
         if self._books.known:  # The books service accepts tokens that are bound to accounts.
-            try:
-                return await self._look_up_in_books(account, id_)
-            except _ShardNotConfigured:
-                raise
-            except Unreachable:
-                pass
+            return await self._look_up_in_books(account, id_)
         self._denied_until_s = time.monotonic() + SKIP_NODES_S
         return NoOutcome(Word.LEDGER)
 
@@ -264,11 +252,9 @@ class UsedIds:
         except Denied:
             return NoOutcome(Word.LEDGER)
         except WalletError as error:
-            if error.code == RejectReason.WRONG_SHARD.code:
-                raise _ShardNotConfigured(error.message) from None
+            # Listed books that fail never fall back to the ledger's two days.
             raise Unreachable(
-                "the nodes have pruned old blocks, and the books service lookup failed: "
-                f"{error.message}"
+                f"the nodes cannot tell, and the books service lookup failed: {error.message}"
             ) from None
         return NoOutcome(Word.BOOKS) if outcome is None else outcome
 

@@ -52,6 +52,7 @@ async def join(
     signed: bool = False,
     check_vote: Verify = verify_vote,
     archive: Archive | None = None,
+    complete_since_ms: int | None = None,
 ) -> JoinResult | None:
     """Lock a data folder and create its ledger from a snapshot downloaded from the validators.
 
@@ -60,7 +61,7 @@ async def join(
     """
     with DataFolder(folder, keys) as data_folder:
         return await join_in_folder(
-            data_folder, genesis, sources, progress, signed, check_vote, archive
+            data_folder, genesis, sources, progress, signed, check_vote, archive, complete_since_ms
         )
 
 
@@ -72,14 +73,16 @@ async def join_in_folder(
     has_signed: bool,
     check_vote: Verify,
     archive: Archive | None = None,
+    complete_since_ms: int | None = None,
 ) -> JoinResult | None:
     """Create the folder's ledger from a snapshot. Return None if it already has a ledger or the
     network has no blocks yet.
 
     `has_signed` indicates that this node's double-sign guard has signed before. If the node has an
     `archive`, block transactions are also loaded from it and from validators, so that future
-    archive files are contiguous with the existing ones. On `OperationalError`, the downloaded data
-    is kept for the next attempt.
+    archive files are contiguous with the existing ones. Otherwise only the blocks since block time
+    `complete_since_ms` get them. On `OperationalError`, the downloaded data is kept for the next
+    attempt.
     """
     staging = StagingFolder(folder, "join")
     if folder.exists("ledger") and not staging.is_ready:
@@ -102,7 +105,7 @@ async def join_in_folder(
     target = staging.open()
     fetcher = SnapshotFetcher(genesis, target, sources, progress, check_vote)
     try:
-        height = await _download_snapshot(fetcher, staging, archive)
+        height = await _download_snapshot(fetcher, staging, archive, complete_since_ms)
         report = _verify_download(target, genesis, progress, check_vote) if height else None
     finally:
         target.close()
@@ -122,7 +125,7 @@ async def join_in_folder(
 
 
 async def _download_snapshot(
-    fetcher: SnapshotFetcher, staging: StagingFolder, archive: Archive | None
+    fetcher: SnapshotFetcher, staging: StagingFolder, archive: Archive | None, since_ms: int | None
 ) -> int:
     """Download the snapshot and return its height. If the node has a block archive, also fetch the
     transactions of past blocks, which the snapshot omits.
@@ -138,6 +141,8 @@ async def _download_snapshot(
             if archived_blocks is not None:
                 fill_missing_transactions(target, archived_blocks.find_records, fetcher.progress)
             await fill_from_validators(target, fetcher.sources, fetcher.progress)
+        elif height and since_ms is not None:
+            await fill_from_validators(target, fetcher.sources, fetcher.progress, since_ms)
         return height
     except (Refused, CorruptRowError) as error:
         staging.delete()

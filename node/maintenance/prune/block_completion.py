@@ -249,13 +249,16 @@ class BlockSources(Protocol):
 
 
 async def fill_from_validators(
-    store: WritableStore, sources: BlockSources, progress: Progress = ignore_progress
+    store: WritableStore,
+    sources: BlockSources,
+    progress: Progress = ignore_progress,
+    since_ms: int = 0,
 ) -> list[int]:
     """Download the missing transactions of stored blocks from the validators, newest block first.
     Return the heights of the blocks that were completed.
 
-    Stops at the first block that no validator has, because validators prune their oldest blocks
-    first.
+    Stops before block time `since_ms`, or at the first block that no validator has, because
+    validators prune their oldest blocks first.
     """
     first_height = first_stored_height(store)
     complete_from = first_complete_height(store)
@@ -263,7 +266,10 @@ async def fill_from_validators(
     last_height = complete_from - 1
     step = STEP_BLOCKS
     while last_height >= first_height:
-        if has_all_transactions(read_block(store, last_height)):
+        record = read_block(store, last_height)
+        if record.header.time_ms < since_ms:
+            break
+        if has_all_transactions(record):
             last_height -= 1
             continue
         start_height = max(first_height, last_height - step + 1)

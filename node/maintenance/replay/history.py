@@ -16,7 +16,11 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
-from tallystick.node.core.ledger.pruning_boundary import first_stored_height
+from tallystick.node.core.ledger.pruning_boundary import (
+    HORIZON,
+    PruningBoundary,
+    first_stored_height,
+)
 from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import has_all_transactions
@@ -147,6 +151,13 @@ class History:
                 f"{name} belongs to a different network (chain {chain}) than the genesis file "
                 f"(chain {expected}). Use the genesis file of the network that it comes from"
             )
+
+    def find_boundary_before(self, height: int) -> PruningBoundary | None:
+        """Return the latest pruning boundary of any source below a block, if there is one."""
+        for source in sorted(self._ranges, key=lambda source: source.first, reverse=True):
+            if source.first <= height and (row := source.open()(schema.HORIZON)):
+                return HORIZON.decode(row)
+        return None
 
     def estimate_range_bytes(self, bounds: Sequence[tuple[int, int]]) -> list[int]:
         """Estimate the size of the blocks in each of ascending, disjoint (first, last) ranges.

@@ -71,7 +71,7 @@ class OnePayment(FoundPayment, frozen=True, kw_only=True):
     as_of: AsOf
 
 
-class PageOfLines(Struct, frozen=True, kw_only=True):
+class PageOfLines(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One page of an account's history."""
 
     lines: list[Line]
@@ -84,15 +84,18 @@ class PageOfLines(Struct, frozen=True, kw_only=True):
     """The position reached, if the search stopped early at its limit on scanned rows. `next`
     continues from there.
     """
+    incomplete: bool = False
+    """Present if the books have a gap, whose entries are on no page."""
 
 
-class PageOfPayments(Struct, frozen=True, kw_only=True):
+class PageOfPayments(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One page of payment search results."""
 
     payments: list[FoundPayment]
     as_of: AsOf
     next: PlaceText | None
     searched_to: PlaceText | None
+    incomplete: bool = False
 
 
 class Ruled(Struct, frozen=True, kw_only=True):

@@ -2,7 +2,7 @@
 the payee's side of a payment are separate events. Authorizations and deals have further events.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import zip_longest
 from operator import attrgetter
 
@@ -20,6 +20,7 @@ from tallystick.services.books.database.view_models import Line, Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, history, list_entries
+from tallystick.services.books.queries.gaps import stop_before_gap
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.pending import party_condition
@@ -83,7 +84,22 @@ class StreamSubscription:
 def read_subscribed_events(
     snapshot: ReadSnapshot, subscription: StreamSubscription, after: LedgerPosition, limit: int
 ) -> Page[Line | PendingEvent]:
-    """Return the next page of a subscription's events of all its kinds, in ledger order."""
+    """Return the next page of a subscription's events of all its kinds, in ledger order.
+
+    Raises `Refused(NOT_READY)` if they are in a gap.
+    """
+    if subscription.account is not None and snapshot.gaps:
+        require_readable_account(snapshot, subscription.viewer, subscription.account)
+    readable, after = stop_before_gap(snapshot, subscription.account or subscription.viewer, after)
+    page = _read_event_page(readable, subscription, after, limit)
+    if readable is snapshot or page.next is not None:
+        return page
+    return replace(page, next=LedgerPosition(readable.as_of.height, INDEX_MAX))
+
+
+def _read_event_page(
+    snapshot: ReadSnapshot, subscription: StreamSubscription, after: LedgerPosition, limit: int
+) -> Page[Line | PendingEvent]:
     viewer = subscription.viewer
     account = subscription.account
     if PAYMENT in subscription.kinds:

@@ -223,6 +223,8 @@ class Status(Model):
     """The reasons why the service is not ready."""
     alarms: list[Alarm]
     """Open alerts; empty without the scope `read:all`."""
+    gaps: list[list[int]] = []
+    """The first and last block of each range that the books lack."""
 
 
 class Ready(Model):

@@ -193,6 +193,7 @@ async def get_status(request: web.Request) -> schemas.Status:
         lag_ms=max(0, deps.now_ms() - as_of.time_ms),
         ready=not not_ready_reasons,
         missing=not_ready_reasons,
+        gaps=[[gap.first, gap.last] for gap in deps.books.gaps],
         alarms=[schemas.Alarm.model_validate(alert, from_attributes=True) for alert in alerts],
     )
 

@@ -7,18 +7,19 @@ Each response is built from one snapshot, so its height and balances are always 
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 
-from sqlalchemy import Connection, Select, Table, bindparam, select
+from sqlalchemy import Connection, Select, Table, bindparam, false, select
 
 from tallystick.network.wire.bank_directory import Bank, Banks, BankSummary
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cache.local_cache import QueryCache
+from tallystick.services.books.database.gap_tables import Gap, load_gaps
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.shard import Shard, load_shard
 from tallystick.services.books.database.tables import (
@@ -50,8 +51,10 @@ _CURRENT: Final = select(GENERATIONS.c.number, GENERATIONS.c.height, GENERATIONS
 
 
 @lru_cache(maxsize=4)
-def _select_block_time(blocks: Table) -> Select[Any]:
-    return select(blocks.c.time_ms).where(blocks.c.height == bindparam("at"))
+def _select_block_time(blocks: Table, gaps: Table | None) -> Select[Any]:
+    """Build the query for a block's time, and whether there are any gaps."""
+    has_gaps = false() if gaps is None else select(gaps.c.last).exists()
+    return select(blocks.c.time_ms, has_gaps).where(blocks.c.height == bindparam("at"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +81,8 @@ class ReadSnapshot:
     """Reads the ISO 20022 gateway's messages. If None, results include none."""
     is_current_format: bool = True
     """False in `Books.run_query_on_any_schema` until an earlier release's tables are rebuilt."""
+    gaps: Sequence[Gap] = ()
+    """The blocks that the tables lack, oldest first; see `queries.gaps`."""
     _loaded_banks: list[Banks] = field(default_factory=list, repr=False, compare=False)
 
     @property
@@ -111,6 +116,8 @@ class Books:
         """Finds the settlement accounts of the banks that a shard does not store."""
         self.owner_bank = owner_bank
         """The only bank that may store its data here, or None if the instance is shared."""
+        self.gaps: Sequence[Gap] = ()
+        """The gaps of the latest snapshot."""
         self.messages = messages
         self.network = network
         self._shard: tuple[int, Shard] | None = None
@@ -205,10 +212,10 @@ class Books:
             )
             raise Refused(RejectReason.NOT_READY, message)
         tables = _tables(generation.number)
-        time_ms = connection.execute(
-            _select_block_time(tables.blocks), {"at": generation.height}
-        ).scalar()
-        as_of = AsOf(generation.height, time_ms or 0)
+        query = _select_block_time(tables.blocks, tables.gaps if is_current_format else None)
+        time_ms, has_gaps = connection.execute(query, {"at": generation.height}).first() or (0, 0)
+        gaps = self.gaps = load_gaps(connection, tables) if has_gaps else []
+        as_of = AsOf(generation.height, time_ms)
         shard = None
         if is_current_format:
             shard = self._get_shard(connection, generation.number, generation.height)
@@ -223,6 +230,7 @@ class Books:
             network=self.network,
             messages=self.messages,
             is_current_format=is_current_format,
+            gaps=gaps,
         )
 
     def _get_shard(self, connection: Connection, generation: int, height: int) -> Shard:

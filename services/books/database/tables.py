@@ -214,6 +214,8 @@ class Tables:
     """Each bank's total balance per asset at the end of every 15-minute interval in which it
     changed.
     """
+    gaps: Table
+    """Each run of blocks that a base state replaced (`gap_tables`), with its governance records."""
     pending: PendingTables
     controls: ControlTables
     queues: QueueTables
@@ -257,9 +259,20 @@ def define_generation_tables(generation: int) -> Tables:
         waits,
         flows,
         holdings,
+        _define_gaps_table(metadata, generation),
         define_pending_tables(metadata, generation),
         define_control_tables(metadata, generation),
         define_queue_tables(metadata, generation),
+    )
+
+
+def _define_gaps_table(metadata: MetaData, generation: int) -> Table:
+    return Table(
+        f"gaps_{generation}",
+        metadata,
+        Column("last", Number, primary_key=True, autoincrement=False),
+        *(Column(name, Number, nullable=False) for name in ("first", "begin_ms", "end_ms")),
+        Column("governance", LargeBinary, nullable=False),
     )
 
 

@@ -39,6 +39,7 @@ class DigestCache:
                 for outcome in block.outcomes
             )
             for block in load_stored_range(connection, height).run.blocks
+            if any(block.outcomes) or block.header.height == height
         }
         with self._lock:
             for block_height, digests in digests_by_height.items():

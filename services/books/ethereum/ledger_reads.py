@@ -47,6 +47,7 @@ from tallystick.services.books.index.block_store.block_ranges import is_followin
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.index.projection.decoded_transactions import ISSUE, REDEEM
 from tallystick.services.books.queries import get_limit_usage
+from tallystick.services.books.queries.gaps import require_known_state, require_no_blocking_gap
 from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 
@@ -162,6 +163,7 @@ class LedgerReads:
 
     def transfers(self, query: LogQuery) -> Sequence[EthereumPayment]:
         """Return the settled legs that match a log filter, in ledger order."""
+        require_no_blocking_gap(self._snapshot, self._viewer, query.first, query.last)
         payments = self._snapshot.tables.payments.c
         in_range = payments.position.between(
             first_block_position(query.first), last_block_position(query.last)
@@ -431,15 +433,16 @@ class LedgerReads:
             latest_minor = read_latest_balance(self._snapshot, account.number, asset_number)
             if latest_minor is not None:
                 return latest_minor
+        require_known_state(self._snapshot, height)
         position = last_block_position(height)
         totals = fetch_running_totals(self._snapshot, account.number, asset_number, position)
         return totals.balance_minor
 
     def supply_minor(self, asset: str, height: int) -> int:
-        if is_following_feed(self._snapshot.connection):
+        if self._snapshot.gaps or is_following_feed(self._snapshot.connection):
             raise RpcError(
                 REFUSED,
-                "These books follow one bank's feed, so they lack other banks' issuances. Read the "
+                "These books lack other banks' issuances, or those in a gap. Read the "
                 f"current supply from the validators: `tallystick record show asset/{asset}`.",
             )
         payments = self._snapshot.tables.payments.c

@@ -11,6 +11,7 @@ from aiohttp import web
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.services.books import queries
 from tallystick.services.books.api.dependencies import read_as_viewer
@@ -26,6 +27,7 @@ from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.database.cursor import LedgerPosition, parse_cursor
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.gaps import find_id_in_gaps
 from tallystick.services.books.queries.pending import find_party_outcome_position
 from tallystick.services.books.queries.receipt_redaction import fetch_visible_receipt
 
@@ -69,10 +71,12 @@ def _read_receipt(
     """Return the receipt of a payment, located by its position or by (payer, payment id)."""
     try:
         position = queries.get_payment(snapshot, viewer, locator).place
-    except Refused:
+    except Refused as error:
         if isinstance(locator, LedgerPosition):
             raise
         party_position = find_party_outcome_position(snapshot, viewer, *locator)
+        if party_position is None and error.reason is RejectReason.NOT_READY:
+            party_position = find_id_in_gaps(snapshot, *locator)  # the viewer may read the payer
         if party_position is None:
             raise
         position = party_position

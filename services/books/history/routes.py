@@ -41,6 +41,7 @@ from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position, parse_cursor
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.gaps import require_complete_blocks
 from tallystick.services.books.queries.message_details import attach_gateway_messages
 from tallystick.services.books.queries.payments import get_payment_legs
 
@@ -129,6 +130,8 @@ async def get_balances(request: web.Request) -> schemas.Balances:
             time_ms = parse_time_parameter(query["time"], "time", zone)
             height = queries.find_height_at(snapshot, time_ms)
         balances = queries.read_balances(snapshot, viewer, account, height)
+        if "time" in query:
+            require_complete_blocks(snapshot, account, height + 1, height)
         return schemas.Balances.model_construct(
             account=account.hex(),
             height=height,
@@ -166,7 +169,7 @@ async def get_history(request: web.Request) -> web.Response:
         for line in page.lines
         if (after is None or line.cursor > after) and (before is None or line.cursor < before)
     ]
-    document = documents.PageOfLines(lines=lines, **_paging_fields(page))
+    document = documents.PageOfLines(lines=lines, **_paging_fields(request, page))
     return _add_next_link(request, etag_response(request, document), page, payment_query)
 
 
@@ -191,7 +194,7 @@ async def get_payments(request: web.Request) -> web.Response:
 
     page = await run_query(request, search_payments, get_viewer(request))
     matches = list(map(serializers.serialize_payment_with_message, page.lines))
-    document = documents.PageOfPayments(payments=matches, **_paging_fields(page))
+    document = documents.PageOfPayments(payments=matches, **_paging_fields(request, page))
     return _add_next_link(request, etag_response(request, document), page, payment_query)
 
 
@@ -228,9 +231,11 @@ def _read_payment(
 
 
 def _paging_fields(
+    request: web.Request,
     page: view_models.Page[view_models.Line] | view_models.Page[view_models.IndexedPayment],
 ) -> dict[str, Any]:
     return {
+        "incomplete": bool(request.app[BOOKS].books.gaps),
         "as_of": page.as_of,
         "next": serializers.format_position(page.next),
         "searched_to": serializers.format_position(page.searched_to),

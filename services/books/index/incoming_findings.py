@@ -107,6 +107,12 @@ def store_feed_findings(connection: Connection, blocks: Sequence[FeedBlock]) -> 
     connection.execute(update(progress).where(is_behind).values(proven=last_height))
 
 
+def skip_feed_findings(connection: Connection, height: int) -> None:
+    """Continue after a base state. The pages that fill its gap bring the earlier findings."""
+    _apply_shard_change(connection)
+    connection.execute(update(INCOMING.progress).values(proven=height))
+
+
 def _iter_finding_rows(
     height: int, credit_findings: Iterable[CreditFindings], shard: Shard
 ) -> Iterator[tuple[object, ...]]:

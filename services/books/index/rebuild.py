@@ -1,4 +1,4 @@
-"""Rebuilds all ledger-derived tables from the stored blocks, without contacting a node.
+"""Rebuilds all ledger-derived tables from the stored blocks and base states, without a node.
 
 A new table generation is filled while the current one stays in use, and replaces it in one
 transaction. An interrupted rebuild resumes on the next call. User data in the store is not touched.
@@ -17,6 +17,7 @@ from tallystick.services.books.database.network_check import check_network
 from tallystick.services.books.database.shard import SHARD_BANKS, Shard, load_shard, record_shard
 from tallystick.services.books.database.sql_views import create_views
 from tallystick.services.books.database.tables import FORMAT, GENERATIONS, define_generation_tables
+from tallystick.services.books.index.base_store import apply_next_base
 from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
 from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.block_writer import BlockWriter
@@ -149,6 +150,8 @@ def _switch_generation(connection: Connection, writer: BlockWriter, generation: 
     rebuilt_state = read_generation_state(connection, generation)
     if current_state is None or rebuilt_state is None:
         raise OperationalError("another rebuild of this database ran at the same time")
+    if rebuilt_state.height < current_state.height and apply_next_base(connection, rebuilt_state):
+        return _switch_generation(connection, writer, generation)
     if rebuilt_state.height < current_state.height:
         blocks = _load_next_blocks(connection, generation, PAYMENTS_PER_BATCH // 4)
         if blocks[-1].header.height < current_state.height:

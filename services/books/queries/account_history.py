@@ -12,6 +12,7 @@ from tallystick.services.books.database.view_models import Balance, Line, Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filter_sql import build_filter_conditions
 from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.gaps import require_known_state
 from tallystick.services.books.queries.index_ranges import (
     PAYER,
     bank_condition,
@@ -54,6 +55,7 @@ def read_balances(
     """
     account_number = require_readable_account(snapshot, viewer, account)
     height = resolve_height(snapshot, at)
+    require_known_state(snapshot, height)
 
     def compute_balances() -> tuple[Balance, ...]:
         balances = []

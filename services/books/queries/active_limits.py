@@ -5,20 +5,32 @@ signed bytes are stored in a separate table. Limit usage and the audit log of ch
 modules.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from sqlalchemy import func, literal_column, select
 
-from tallystick.network.proofs.governance_records import Limit, apply_limit_changes, limits_in_force
+from tallystick.network.proofs.base_state import ROLE_PREFIX, BaseState
+from tallystick.network.proofs.governance_records import (
+    ROLE,
+    RULES_KEY,
+    Limit,
+    apply_limit_changes,
+    decode_limits,
+    limits_in_force,
+)
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import fail_invariant
 from tallystick.network.wire.genesis import RuleEntry
-from tallystick.network.wire.transactions import Change, ChangePolicy
+from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy, NewRole
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books.database.cursor import INDEX_BITS, last_block_position
+from tallystick.services.books.database.gap_tables import Gap
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.gaps import load_governance_bases
 
 _LIMITS_CACHE_SIZE: Final = 16
 
@@ -28,6 +40,8 @@ class SettledChange(NamedTuple):
 
     position: int
     change: Change
+    base_limits: tuple[Limit, ...] | None = None
+    """All limits after a gap. Such a change is unsigned, and stands for the missing ones."""
 
     @property
     def height(self) -> int:
@@ -65,6 +79,8 @@ def get_limits_on_any_schema(snapshot: ReadSnapshot) -> tuple[Limit, ...]:
 
     Unlike `get_current_limits`, this reads all governance changes, including tier changes.
     """
+    if snapshot.gaps:
+        return get_current_limits(snapshot)
     changes = snapshot.tables.changes.c
     rows = snapshot.connection.execute(
         select(changes.position, changes.body)
@@ -109,7 +125,28 @@ def load_rule_changes(snapshot: ReadSnapshot) -> tuple[SettledChange, ...]:
     rows = snapshot.connection.execute(
         select(changes.position, changes.body).where(is_rule_change).order_by(changes.position)
     )
-    return tuple(SettledChange(row.position, decode_change(row.body)) for row in rows)
+    signed = [SettledChange(row.position, decode_change(row.body)) for row in rows]
+    bases = load_governance_bases(snapshot)
+    implied = [change for gap, base in bases for change in _iter_gap_changes(snapshot, gap, base)]
+    return tuple(sorted(signed + implied, key=lambda change: change.position))
+
+
+def _iter_gap_changes(snapshot: ReadSnapshot, gap: Gap, base: BaseState) -> Iterator[SettledChange]:
+    """Yield changes with the same effect on roles, assets and limits as those in a gap."""
+    envelope = 0, 0, NO_ACCOUNT, PaymentId(ZERO), 0, ZERO
+    for key, value in base.records.items():
+        if key.startswith(ROLE_PREFIX) and (role := ROLE.decode_trusted(value)).height >= gap.first:
+            name = key.removeprefix(ROLE_PREFIX).decode()
+            change = Change(
+                *envelope, (), (), (), (NewRole(name, role.holder, role.after_ms, ZERO),)
+            )
+            yield SettledChange(last_block_position(role.height), change)
+    founding_codes = {asset.code for asset in snapshot.genesis.assets}
+    assets = tuple(asset for asset in base.assets if asset.code not in founding_codes)
+    limits = decode_limits(base.records.get(RULES_KEY))
+    yield SettledChange(
+        last_block_position(gap.last), Change(*envelope, (), (), assets, ()), limits
+    )
 
 
 @lru_cache(maxsize=1_024)
@@ -133,7 +170,9 @@ def _apply_limit_changes(
 ) -> tuple[Limit, ...]:
     limits = build_genesis_limits(rules)
     for settled_change in changes:
-        if settled_change.change.limits:
+        if settled_change.base_limits is not None:
+            limits = settled_change.base_limits
+        elif settled_change.change.limits:
             limits = apply_limit_changes(limits, settled_change.change, settled_change.height)
     return limits
 

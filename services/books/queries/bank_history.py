@@ -13,12 +13,17 @@ from typing import Final, NamedTuple
 from sqlalchemy import select
 
 from tallystick.network.proofs.bank_records import (
+    BANKS_KEY,
     BankEntry,
     KeyProposal,
     RecoveryRecord,
     apply_bank_change,
     apply_recovery_change,
+    decode_banks,
+    decode_recovery,
+    recovery_key,
 )
+from tallystick.network.proofs.base_state import BaseState
 from tallystick.network.wire.errors import fail_invariant, require_present
 from tallystick.network.wire.transactions import ChangeAsset, ChangeBank, ReplaceKeys
 from tallystick.network.wire.transactions.codec import decode_canonical
@@ -26,6 +31,7 @@ from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.queries.active_limits import last_position, load_rule_changes
+from tallystick.services.books.queries.gaps import load_governance_bases
 from tallystick.services.books.queries.periods import height_expression
 from tallystick.wallet.core.bank_changes import BankDecline, find_bank_decline, list_bank_entries
 
@@ -101,6 +107,18 @@ class BankHistory:
         earlier = (event for event in reversed(self.events[:count]) if isinstance(event, BankEvent))
         return next((event.after.entry for event in earlier if event.after.entry.id == bank), None)
 
+    def apply_base(self, base: BaseState) -> None:
+        """Take over the banks and assets of a base state."""
+        self.assets |= {
+            item.code: AssetTerms(item.issuer, item.supply_cap_minor) for item in base.assets
+        }
+        for entry in decode_banks(base.records.get(BANKS_KEY)):
+            if entry.id not in self.banks or self.banks[entry.id].entry != entry:
+                self.banks[entry.id] = BankState(entry)
+        for bank, state in self.banks.items():
+            recovery = decode_recovery(base.records.get(recovery_key(bank)))
+            self.banks[bank] = BankState(state.entry, recovery, state.since_ms)
+
     def apply(self, position: int, time_ms: int, bank: int, body: bytes) -> None:
         """Apply a row of `bank_changes`."""
         change = _decode_change(body)
@@ -125,7 +143,7 @@ def load_bank_history(snapshot: ReadSnapshot) -> BankHistory:
     """Replay the changes of banks and assets up to the snapshot's height."""
     added_assets = (
         asset
-        for settled_change in load_rule_changes(snapshot)
+        for settled_change in reversed(load_rule_changes(snapshot))  # the first terms must win
         if settled_change.height <= snapshot.as_of.height
         for asset in settled_change.change.assets
     )
@@ -138,8 +156,15 @@ def load_bank_history(snapshot: ReadSnapshot) -> BankHistory:
     }
     founders = {entry.id: BankState(entry) for entry in list_bank_entries(snapshot.genesis, None)}
     history = BankHistory(founders, assets)
+    bases = [
+        item for item in load_governance_bases(snapshot) if item[0].last <= snapshot.as_of.height
+    ]
     for row in _iter_change_rows(snapshot):
+        while bases and bases[0][0].last < row[0] >> INDEX_BITS:
+            history.apply_base(bases.pop(0)[1])
         history.apply(*row)
+    for _, base in bases:
+        history.apply_base(base)
     return history
 
 

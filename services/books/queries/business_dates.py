@@ -90,6 +90,9 @@ def get_business_period(
     end_date = end or begin + _DAY
     start_boundary = _find_day_start(snapshot, asset, begin, zone)
     end_boundary = _find_day_start(snapshot, asset, end_date, zone)
+    for gap in snapshot.gaps:
+        if gap.begin_ms < start_boundary.time_ms <= gap.end_ms:  # the exact block is unknown
+            start_boundary = start_boundary._replace(last_height=gap.first - 1)
     return BusinessPeriod(
         begin_ms=start_boundary.time_ms,
         end_ms=end_boundary.time_ms,

@@ -296,7 +296,10 @@ class _ChangeHistory:
         roles = dict.fromkeys(
             (GOVERNOR, COMPLIANCE), history.root_account(genesis.governor).account
         )
-        for position, change in load_rule_changes(snapshot):
+        for position, change, base_limits in load_rule_changes(snapshot):
+            limits |= {
+                key: new.limit_minor for key, new in latest_limits(base_limits or ()).items()
+            }
             for limit in change.limits:
                 key = _limit_key(limit)
                 if key in limits:

@@ -35,6 +35,7 @@ from tallystick.services.books.queries.filter_sql import (
     should_show_gateway_rejections,
 )
 from tallystick.services.books.queries.filters import ListView, PaymentQuery
+from tallystick.services.books.queries.gaps import require_known_state, require_unused_id
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
@@ -168,8 +169,10 @@ def find_affected_accounts(
 ) -> frozenset[bytes] | None:
     """Return the accounts affected by payments after position `after`.
 
-    Returns None if there are more than `AFFECTED_PAYMENTS_MAX` such payments.
+    Returns None if there are more than `AFFECTED_PAYMENTS_MAX` such payments, or a gap.
     """
+    if any(gap.last >= after.height for gap in snapshot.gaps):
+        return None
     payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
     later_rows = snapshot.connection.execute(
         select(payments.payer, payments.payee, payments.status)
@@ -203,18 +206,22 @@ def get_payment_legs(
 
     Raises `Refused(NOT_FOUND)` if it does not exist or the viewer may not see it. Ids can be
     guessed, so a lookup by id on an account that the viewer may not read raises FOREIGN_ACCOUNT
-    whether or not the id was used.
+    whether or not the id was used, and NOT_READY if it may have been used in a gap.
     """
     rows = snapshot.connection.execute(_select_payment(snapshot, locator)).all()
     if rows and not isinstance(locator, LedgerPosition) and rows[0].kind in (INSTRUCTION, SEIZE):
         # A lookup by id returns one row, but these kinds can have several.
         position = decode_position(rows[0].position)
         rows = snapshot.connection.execute(_select_payment(snapshot, position)).all()
-    if legs := build_payments(snapshot, viewer, rows):
+    legs = build_payments(snapshot, viewer, rows)
+    is_unused = not legs or (bool(snapshot.gaps) and legs[0].reason in _REASONS_NOT_USING_ID)
+    if is_unused and not isinstance(locator, LedgerPosition):
+        require_readable_account(snapshot, viewer, locator[0])
+        require_unused_id(snapshot, *locator)
+    if legs:
         return legs
-    if not isinstance(locator, LedgerPosition):
-        payer, _ = locator
-        require_readable_account(snapshot, viewer, payer)
+    if isinstance(locator, LedgerPosition):
+        require_known_state(snapshot, locator.height)
     raise Refused(RejectReason.NOT_FOUND, "The payment was not found on the certified ledger.")
 
 

@@ -19,8 +19,13 @@ from tallystick.services.books.queries.business_dates import (
     get_business_period,
 )
 from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.gaps import require_complete_blocks
 from tallystick.services.books.queries.index_ranges import list_assets_with_entries
-from tallystick.services.books.queries.name_lookup import assets_by_number, lookup_account_number
+from tallystick.services.books.queries.name_lookup import (
+    assets_by_number,
+    lookup_account_number,
+    require_readable_account,
+)
 from tallystick.services.books.queries.periods import parse_named_period
 from tallystick.services.books.queries.statements import fetch_statement_totals
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
@@ -91,7 +96,12 @@ def fetch_period_totals(
     period: StatementPeriod,
     asset: str | None = None,
 ) -> tuple[Totals, ...]:
-    """Return the account's totals over each asset's own period, sorted by asset code."""
+    """Return the account's totals over each asset's own period, sorted by asset code.
+
+    Raises `Refused(NOT_READY)` if the period overlaps a gap.
+    """
+    require_readable_account(snapshot, viewer, account)
+    require_complete_blocks(snapshot, account, period.first_height, period.last_height)
     if not period.by_asset:
         return fetch_statement_totals(
             snapshot, viewer, account, period.first_height, period.last_height, asset

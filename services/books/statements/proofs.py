@@ -33,6 +33,7 @@ from tallystick.services.books.index.block_store.block_ranges import is_followin
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.gaps import require_complete_blocks
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.periods import get_block_time_ms, parse_named_period
 from tallystick.services.books.statements.historical_proofs.jobs import NOT_ON_FEED_MESSAGE
@@ -163,6 +164,7 @@ def _select_account_proofs(
             RejectReason.BAD_REQUEST,
             "Invalid block range: the first block must be at least 1 and not after the last block.",
         )
+    require_complete_blocks(snapshot, account, first_height, last_height)
     columns = ACCOUNT_PROOFS.c
     stored_proofs = snapshot.connection.execute(
         select(columns.height, columns.time_ms)
@@ -178,6 +180,7 @@ def _select_account_proofs(
         raise Refused(RejectReason.NOT_FOUND, _missing_proofs_message(snapshot, stored_proofs))
     opening_proof = earlier_proofs[-1]
     closing_proof = later_proofs[0]
+    require_complete_blocks(snapshot, account, opening_proof.height + 1, closing_proof.height - 1)
     selected_proofs = [opening_proof]
     candidates = [proof for proof in stored_proofs if opening_proof.height < proof.height]
     while selected_proofs[-1].height < last_height:

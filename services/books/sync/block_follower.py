@@ -7,9 +7,10 @@ batched into the next one, so the cost per block falls as the lag grows.
 
 import asyncio
 import time
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 import structlog
@@ -49,6 +50,7 @@ from tallystick.services.books.sync.block_verifier import (
     MissingFindings,
 )
 from tallystick.services.books.sync.feed_source import BankFeed
+from tallystick.services.books.sync.gap_filler import create_gap_filler
 from tallystick.services.books.sync.incoming_collector import IncomingCollector
 from tallystick.services.books.sync.node_client import (
     NodeConnections,
@@ -127,6 +129,7 @@ async def follow(
     """
     network = load_network_file(config)
     connections = NodeConnections(config, network)
+    all_nodes = NodeConnections(replace(config, follow=()), network)
     status_source = HttpStatusSource(config, network)
     genesis = network.genesis
     # Each format has its own lease, so that a new release rebuilds while the old one still indexes.
@@ -134,11 +137,14 @@ async def follow(
 
     async def index() -> None:
         selector = NodeSelector(connections.nodes)
+        gap_filler = create_gap_filler(Books(database, genesis), config, all_nodes)
+        skip_gap = partial(gap_filler.continue_from_base, all_nodes)
         feed = None
         if (bank := connections.feed_bank) is not None:
             feed = BankFeed(genesis, bank, connections, selector, database)
         await _run_until_first_finishes(
-            BlockFollower(genesis, selector, database, range_source=feed, lease=lease).run(),
+            BlockFollower(genesis, selector, database, unix_ms, feed, lease, skip_gap).run(),
+            gap_filler.run(),
             BalanceReconciler(Books(database, genesis), connections).run(),
             ProofCollector(database, connections).run(),
             *([] if feed else [IncomingCollector(database, connections).run()]),
@@ -156,6 +162,7 @@ async def follow(
         await _run_until_first_finishes(stop.wait(), prepare_and_index())
     finally:
         await connections.close()
+        await all_nodes.close()
         await status_source.close()
 
 
@@ -185,8 +192,10 @@ class BlockFollower:
         now_ms: Callable[[], int] = unix_ms,
         range_source: RangeSource | None = None,
         lease: Lease | None = None,
+        skip_gap: Callable[[], Awaitable[None]] | None = None,
     ) -> None:
-        self._lease = lease
+        """`skip_gap` moves the database to a base state if no node has its next block."""
+        self._lease, self._skip_gap = lease, skip_gap
         self._range_source = range_source or FullBlockSource()
         self._genesis = genesis
         self._source = source
@@ -204,7 +213,7 @@ class BlockFollower:
         while True:
             start_s = time.monotonic()
             try:
-                await self._index_blocks()
+                await self._index_across_gaps()
             except ForkDetected as fork:
                 log.critical("indexing has stopped", why=str(fork))
                 await asyncio.Event().wait()
@@ -218,6 +227,16 @@ class BlockFollower:
                 pause_s = RETRY_S
             await asyncio.sleep(pause_s)
             pause_s = min(RETRY_S_MAX, 2 * pause_s)
+
+    async def _index_across_gaps(self) -> None:
+        while True:
+            try:
+                await self._index_blocks()
+            except HistoryUnavailable as error:
+                if self._skip_gap is None:
+                    raise
+                log.warning("downloading a base state", why=str(error))
+                await self._skip_gap()
 
     async def _index_blocks(self) -> None:
         """Index from the database's current height until an error occurs.

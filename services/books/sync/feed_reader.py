@@ -239,12 +239,11 @@ def _build_too_few_votes_error(
 ) -> NodeRequestError | HistoryUnavailable:
     """Build the error for a block range that too few validators have signed."""
     required_signatures = members.faults + 1
-    if failures and all(isinstance(failure, Refused) for failure in failures):
+    pruned_count = sum(isinstance(failure, Refused) for failure in failures)
+    if pruned_count and pruned_count >= min(len(failures), required_signatures):
         return HistoryUnavailable(
             f"block {summary.first} of the feed needs the signatures of {required_signatures} "
-            "validators, but too many have pruned it. "
-            "Ask their operators to restore their archives "
-            "(`tallystick ledger prune --restore`), or restore a newer backup of this database"
+            "validators, but too many have pruned it"
         )
     return NodeRequestError(
         f"fewer than {required_signatures} validators signed blocks {summary.first} to "

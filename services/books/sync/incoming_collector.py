@@ -16,6 +16,7 @@ from sqlalchemy.exc import SQLAlchemyError
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.incoming_findings import IncomingBatch, IncomingHead, verify_batch
 from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.services.books.index.base_store import read_last_base_height
 from tallystick.services.books.index.incoming_findings import (
     GAP_ALERT,
     Gap,
@@ -112,6 +113,8 @@ class IncomingCollector:
         return []
 
     def _raise_gap_alert(self, connection: Connection, gap: Gap) -> None:
+        if gap.height <= read_last_base_height(connection):
+            return  # `GapFiller` reports the missing blocks
         # Banks can read alerts, so only the log names the block that has findings.
         message = (
             f"no node provides some findings on incoming payments after block {gap.proven}. "

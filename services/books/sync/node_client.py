@@ -4,6 +4,7 @@ network.json.
 This module interprets HTTP responses. Block verification and node selection are in other modules.
 """
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -32,6 +33,7 @@ from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.shard import resolve_configured_shard
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile, WalletError
+from tallystick.wallet.history.streaming_response import open_stream
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent, Timeouts
@@ -47,6 +49,9 @@ link.
 """
 COSIGNER_WAIT_MS: Final = 2_000
 """How long a co-signer may wait for a block that another validator already has."""
+BASE_STATE_BYTES_MAX: Final = 2**31
+"""The largest base state that is downloaded into memory, which is about five million accounts."""
+BASE_STATE_TIMEOUT_S: Final = 1_800.0
 TOKEN_BYTES_MAX: Final = 16 * 1024
 
 _TIMEOUTS: Final = Timeouts(answer_s=RESPONSE_TIMEOUT_S)
@@ -206,6 +211,35 @@ class NodeConnections:
             raise NodeRequestError(
                 f"{name} signed nothing, and is at block {response.height}"
             ) from None
+
+    async def fetch_height(self) -> int:
+        """See `BaseSource.fetch_height`. A signed read is recent even if a validator lies."""
+        try:
+            return (await self._reader.record("members")).block.header.height
+        except WalletError as error:
+            await self._renew_token()
+            raise NodeRequestError(error.message) from None
+
+    async def fetch_base_state(self, name: str, height: int | None = None) -> list[bytes]:
+        """See `BaseSource.fetch_base_state`."""
+        await self._renew_token()
+        path = "/v1/base-state"
+        if height is not None:
+            path = f"/v1/feed/base-state?bank={self.feed_bank}&at={height}"
+        entry, credentials = self._find_endpoint(name).entry, self._endpoints.credentials
+        frames, size = [], 0
+        try:
+            async with (
+                asyncio.timeout(BASE_STATE_TIMEOUT_S),
+                open_stream(entry, path, credentials, _TIMEOUTS, {}) as content,
+            ):
+                while length := int.from_bytes(await content.readexactly(4), "big"):
+                    if (size := size + length) > BASE_STATE_BYTES_MAX:
+                        raise NodeRequestError("its base state is too large")
+                    frames.append(await content.readexactly(length))
+        except (WalletError, asyncio.IncompleteReadError, TimeoutError) as error:
+            raise NodeRequestError(str(error) or "the download took too long") from None
+        return frames
 
     async def update_trust(self, trust: Trust, epoch: int | None) -> None:
         """See `FeedValidators.update_trust`."""

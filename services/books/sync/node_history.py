@@ -1,11 +1,13 @@
-"""Fetches blocks again from the nodes, for work that needs more than a shard has stored."""
+"""Fetches blocks again from the nodes, for a gap or for work that a shard lacks data for."""
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
+from tallystick.network.proofs.feed_pages import PAGE_BLOCKS_MAX
 from tallystick.network.proofs.receipts import EpochStep
+from tallystick.network.proofs.verification_result import require_proof
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
@@ -31,7 +33,7 @@ class NodeHistory:
     def __init__(
         self, genesis: Genesis, nodes: NodeSelector, source: RangeSource | None = None
     ) -> None:
-        self._genesis, self._nodes, self._source = genesis, nodes, source or FullBlockSource()
+        self._genesis, self._nodes, self.source = genesis, nodes, source or FullBlockSource()
 
     async def iter_ranges(
         self, height: int, block_hash: bytes, steps: Sequence[EpochStep] = ()
@@ -45,24 +47,54 @@ class NodeHistory:
         """
         verifier = BlockRangeVerifier(self._genesis, height, block_hash, steps)
         while True:
-            try:
-                async with asyncio.timeout(FETCH_S):
-                    block_range = await self._fetch_next_range(verifier)
-            except TimeoutError:
-                raise OperationalError(
-                    f"no node delivered block {verifier.height + 1} within {FETCH_S:.0f} s; check "
-                    "that the nodes are reachable and that `token` is valid"
-                ) from None
-            yield block_range
+            yield await self._fetch_range(verifier.height + 1, lambda _: verifier)
 
-    async def _fetch_next_range(self, verifier: BlockRangeVerifier) -> VerifiedRange:
+    async def fetch_ranges(
+        self, first: int, last: int, steps: Sequence[EpochStep]
+    ) -> list[VerifiedRange]:
+        """Return consecutive ranges that cover blocks `first` to `last`, whose parent is unknown.
+
+        Only their certificates are verified. `steps` are all validator set changes. Raises as
+        `iter_ranges` does.
+        """
+
+        def start_verifier(data: bytes) -> BlockRangeVerifier:
+            blocks = self.source.decode_range(data).blocks
+            header = blocks[0].header
+            is_requested = 0 <= first - header.height < min(len(blocks), PAGE_BLOCKS_MAX)
+            require_proof(is_requested, f"the range does not contain block {first}")
+            earlier = [step for step in steps if step.header.height < header.height]
+            return BlockRangeVerifier(self._genesis, header.height - 1, header.parent_link, earlier)
+
+        ranges = [await self._fetch_range(first, start_verifier)]
+        block = ranges[0].blocks[-1]
+        earlier_steps = [step for step in steps if step.header.height <= block.header.height]
+        later_ranges = self.iter_ranges(block.header.height, block.link, earlier_steps)
+        while ranges[-1].blocks[-1].header.height < last:
+            ranges.append(await anext(later_ranges))
+        return ranges
+
+    async def _fetch_range(
+        self, height: int, get_verifier: Callable[[bytes], BlockRangeVerifier]
+    ) -> VerifiedRange:
+        try:
+            async with asyncio.timeout(FETCH_S):
+                return await self._fetch_until_valid(height, get_verifier)
+        except TimeoutError:
+            raise OperationalError(
+                f"no node delivered block {height} within {FETCH_S:.0f} s; check that the nodes "
+                "are reachable and that `token` is valid"
+            ) from None
+
+    async def _fetch_until_valid(
+        self, height: int, get_verifier: Callable[[bytes], BlockRangeVerifier]
+    ) -> VerifiedRange:
         while True:
-            response = await self._nodes.fetch_blocks(verifier.height + 1, WAIT_MS)
+            response = await self._nodes.fetch_blocks(height, WAIT_MS)
             try:
-                if response.encoded_range is not None:
-                    return await self._source.verify_range(
-                        verifier, response.encoded_range, response.sender.name
-                    )
+                if (data := response.encoded_range) is not None:
+                    node = response.sender.name
+                    return await self.source.verify_range(get_verifier(data), data, node)
             except NodeRequestError as error:
                 self._nodes.report_unconfirmed(response.sender, str(error))
             except MissingFindings as error:

@@ -22,6 +22,8 @@ BACKOFF_S: Final = 0.5
 BACKOFF_S_MAX: Final = 30.0
 INVALID_BLOCKS_BACKOFF_S: Final = 600.0
 """Backoff after a node returns invalid blocks. Such a node needs an operator's attention."""
+FAILURES_AWAITED_MAX: Final = 5
+"""Consecutive failures after which a node is not awaited for a block that others have pruned."""
 UNCONFIRMED_BACKOFF_S: Final = 1.0
 """Backoff after a feed page that too few validators signed. Any of them may be the cause."""
 LAGGING_PENALTY_S: Final = 30.0
@@ -167,6 +169,7 @@ class NodeSelector:
     def report_invalid(self, node: Candidate, reason: str) -> None:
         """Log that a node returned invalid blocks, and skip it for `INVALID_BLOCKS_BACKOFF_S`."""
         log.error("a node returned invalid blocks", node=node.name, why=reason)
+        node.failures = FAILURES_AWAITED_MAX
         self._back_off(node, INVALID_BLOCKS_BACKOFF_S)
 
     def report_unconfirmed(self, node: Candidate, reason: str) -> None:
@@ -201,10 +204,11 @@ class NodeSelector:
                 for candidate in self._candidates
                 if candidate.first_available_height <= first_height
             ]
-            if not candidates:
-                raise HistoryUnavailable(self._reset_and_describe_gap(first_height))
             if (best_candidate := self._find_best_candidate(candidates, first_height)) is not None:
                 return best_candidate
+            is_pruned = len(candidates) < len(self._candidates)
+            if is_pruned and all(node.failures >= FAILURES_AWAITED_MAX for node in candidates):
+                raise HistoryUnavailable(self._reset_and_describe_gap(first_height))
             next_retry_s = min(candidate.backoff_until_s for candidate in candidates)
             await asyncio.sleep(next_retry_s - self._clock_s())
 
@@ -256,13 +260,11 @@ class NodeSelector:
     def _reset_and_describe_gap(self, first_height: int) -> str:
         availability = ", ".join(
             f"{candidate.name} from block {candidate.first_available_height}"
+            if candidate.first_available_height > first_height
+            else f"{candidate.name} is failing"
             for candidate in self._candidates
         )
         for candidate in self._candidates:
             # check again next time, since blocks can be restored from an archive
             candidate.first_available_height = 1
-        return (
-            f"no node still has block {first_height} with its transactions ({availability}). Stop a node "
-            "and restore its archive (`tallystick ledger prune --restore`), add a node with "
-            "full history to `follow`, or start from a copy of another books database"
-        )
+        return f"no node still has block {first_height} with its transactions ({availability})"

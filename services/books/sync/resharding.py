@@ -8,6 +8,7 @@ old store, and otherwise from the nodes. An interrupted run resumes, and user da
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, MetaData, Table, delete, insert, select
@@ -19,6 +20,7 @@ from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.database.shard import Shard, covers_shard, load_shard
 from tallystick.services.books.database.tables import EPOCHS, RECORDS
 from tallystick.services.books.index import rebuild
+from tallystick.services.books.index.base_store import read_last_base_height
 from tallystick.services.books.index.block_store.block_ranges import (
     load_stored_range,
     load_validator_set_changes,
@@ -87,6 +89,11 @@ async def rebuild_for_shard(
 
 def _begin_generation(connection: Connection, genesis: Genesis, shard: Shard) -> GenerationState:
     number = rebuild.begin_generation(connection, genesis, shard)
+    if read_last_base_height(connection):
+        raise OperationalError(
+            "books with a gap cannot change their banks. Restore the setting `banks`, and fill the "
+            "gap first or configure a new, empty database"
+        )
     _define_staging_table(number).create(connection, checkfirst=True)
     return require_present(
         read_generation_state(connection, number), "the new generation is missing"
@@ -143,11 +150,13 @@ def _write_batch(
     staging_table = _define_staging_table(generation)
     if current_state is None or current_state.number == generation:
         raise OperationalError("another rebuild of this database ran at the same time")
-    batch_blocks = [block for fetched_range in batch for block in fetched_range.stored.blocks()]
-    written_blocks = iter(writer.write(connection, batch_blocks))
     holds_all_banks = load_shard(connection, generation) is None
     for stored_range, _ in batch:
-        blocks = [next(written_blocks) for _ in stored_range.run.blocks]
+        # The ranges that filled a gap may overlap. A lookup by height finds the earlier one.
+        state = require_present(read_generation_state(connection, generation), "no generation")
+        all_blocks, overlap = stored_range.blocks(), state.height + 1 - stored_range.first
+        blocks = [replace(block, kept=()) for block in all_blocks[:overlap]]
+        blocks += writer.write(connection, all_blocks[overlap:])
         if holds_all_banks:
             data = encode_full_range(BLOCK_RUN.encode(stored_range.run))
         else:

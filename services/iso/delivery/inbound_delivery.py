@@ -27,6 +27,7 @@ from tallystick.services.books.compliance.screening.requests import incoming_req
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.iso.delivery.gap_messages import GapMessages
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.interbank.app_header import header_from_wire
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
@@ -114,6 +115,7 @@ class InboundDelivery:
         self._last_cleanup_ms = 0
         """The ledger time at which expired messages were last deleted."""
         self._message_stored = asyncio.Event()
+        self._gap_messages = GapMessages()
 
     def wake(self) -> None:
         """Resume polling, because a message has been stored."""
@@ -184,10 +186,13 @@ class InboundDelivery:
         if overdue is not None:
             await database.write_durably(interbank_store.extend_deadlines_to, overdue, ledger_ms)
             cutoff_ms = ledger_ms - RETENTION_MARGIN_MS
+            kept = await self._books.run_query(
+                self._gap_messages.find, cutoff_ms, RETENTION_MARGIN_MS
+            )
             has_more = True
             while has_more:
                 deleted_count = await database.write_durably(
-                    interbank_store.delete_expired, cutoff_ms
+                    interbank_store.delete_expired, cutoff_ms, kept
                 )
                 has_more = deleted_count == interbank_store.KEYS_PER_QUERY_MAX
             self._last_cleanup_ms = ledger_ms

@@ -20,8 +20,14 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.database.cursor import first_block_position, last_block_position
+from tallystick.services.books.database.cursor import (
+    decode_position,
+    first_block_position,
+    last_block_position,
+)
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.gaps import stop_before_gap
 from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side
@@ -131,6 +137,8 @@ class LostMessages:
         """Return the next settled payments from other gateways that commit to a message, the
         position to continue from, and whether more may follow.
         """
+        viewer = Viewer("iso", participant=self._bank)
+        snapshot, _ = stop_before_gap(snapshot, viewer, decode_position(after))
         payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
         payer = accounts.alias("payer")
         payee = accounts.alias("payee")

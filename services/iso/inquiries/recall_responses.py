@@ -22,7 +22,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.sender import OutboundNotice
 from tallystick.services.iso.messages.transaction_ids import list_uetrs
-from tallystick.services.iso.payment.payment_lookup import find_settled_by_uetr
+from tallystick.services.iso.payment.payment_lookup import describe_gap, find_settled_by_uetr
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.personal_data.vault import Vault
@@ -54,7 +54,8 @@ def build_response_notices(
         matches = (_find_first_received(snapshot, own_bank, uetr) for uetr in uetrs)
         if (received := next(filter(None, matches), None)) is None:
             name = f"UETR {ids.uetr}" if ids.uetr else f"TxId {ids.transaction} and no UETR"
-            return f"No payment with the {name} was received from another bank."
+            not_found = f"No payment with the {name} was received from another bank."
+            return describe_gap(snapshot, own_bank) or not_found
         bank, id_ = received
         banks.add(bank)
         notices[id_] = OutboundNotice(_notice_id_prefix(id_) + key[_PREFIX_BYTES:], id_, message)

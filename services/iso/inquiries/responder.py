@@ -62,6 +62,7 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
 )
 from tallystick.services.iso.payment.payment_lookup import (
+    describe_gap,
     find_settled_by_uetr,
     find_settled_payments,
 )
@@ -398,6 +399,8 @@ class InquiryHandler:
         if self.notice_sender is None:
             text = "This gateway does not forward recalls. Contact the payee's bank directly."
             return Resolution("RJCR", "NARR", text)
+        if bank is None and (gap := await books.run_query(describe_gap, self.reporter.bank)):
+            return Resolution("RJCR", "NARR", gap)
         if bank is not None:
             refusal = await find_recall_refusal(
                 books.database, self.vault, bank, key, recalled, row.came_ms

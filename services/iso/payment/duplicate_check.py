@@ -178,8 +178,8 @@ class DuplicateCheck:
             return None
         try:
             return await self._books.run_query(self._find_in_books, account, payment_id)
-        except Refused:
-            return EarlierTransaction(_BOOKS_BEHIND)
+        except Refused as error:
+            return unknown_result(error.detail)
 
     def _find_in_books(
         self, snapshot: ReadSnapshot, account: AccountId, payment_id: bytes

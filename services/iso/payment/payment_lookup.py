@@ -18,7 +18,9 @@ from tallystick.services.books.database.cursor import (
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.decoded_transactions import SEIZE
+from tallystick.services.books.queries.gaps import list_blocking_gaps, require_unused_id
 
 SAME_ID_MAX = 100
 """Maximum number of payments read for one id. Different accounts may use the same id."""
@@ -106,6 +108,8 @@ class IdUse(NamedTuple):
 def find_outcome_for_used_id(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> IdUse | None:
     """Return the outcome of the transaction in which an account used a payment id, or None if the
     id is unused. If there are several, prefer the settled one, then the newest.
+
+    Raises `Refused` if the id may have been used in a gap.
     """
     blocks = snapshot.tables.blocks.c
     payments, assets = snapshot.tables.payments.c, snapshot.tables.assets.c
@@ -137,4 +141,12 @@ def find_outcome_for_used_id(snapshot: ReadSnapshot, account: bytes, id_: bytes)
         .order_by(payments.status != int(Status.SETTLED), payments.position.desc())
         .limit(1)
     ).one_or_none()
+    if row is None:
+        require_unused_id(snapshot, account, id_)
     return None if row is None else IdUse(*row)
+
+
+def describe_gap(snapshot: ReadSnapshot, bank: int) -> str:
+    """Return why a bank's payment that was not found may exist, or an empty string."""
+    gaps = list_blocking_gaps(snapshot, Viewer("iso", participant=bank))
+    return gaps[0].build_error().detail if gaps else ""

@@ -32,7 +32,7 @@ from tallystick.services.iso.messages.payment_status import (
     gateway_rejection_status,
 )
 from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
-from tallystick.services.iso.payment.payment_lookup import find_settled_by_uetr
+from tallystick.services.iso.payment.payment_lookup import describe_gap, find_settled_by_uetr
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.screening.delivery_gate import is_return_allowed
 from tallystick.services.iso.store.interbank_store import Key, Side
@@ -151,6 +151,8 @@ class DirectoryRouter:
         ]
         received.sort(key=lambda payment: (payment.payer_bank != instructed, payment.position))
         bank = received[0].payer_bank if received else None
+        if bank is None and (gap := describe_gap(snapshot, self._bank)):
+            return Verdict(PENDING, None, f"The original payment was not found. {gap}")
         if bank is None and self._now_ms() - snapshot.as_of.time_ms > BEHIND_MS_MAX:
             return Verdict(
                 PENDING,

@@ -20,6 +20,7 @@ from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition,
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.gaps import stop_before_gap
 from tallystick.services.books.queries.payments import list_entries
 from tallystick.services.iso.delivery.outbox import Contents
 from tallystick.services.iso.reports.account_reports import (
@@ -129,6 +130,7 @@ class Notifier:
         """Build the next batch of camt.054 notifications after a ledger position, and return it
         with the position to continue from.
         """
+        snapshot, position = stop_before_gap(snapshot, self.reporter.viewer, position)
         latest_position = _latest_position(snapshot)
         if latest_position <= position:
             return [], position

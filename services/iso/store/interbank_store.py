@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
-from sqlalchemy import Connection, delete, insert, select, update
+from sqlalchemy import ColumnElement, Connection, delete, insert, select, update
 from sqlalchemy import Row as SqlRow
 
 from tallystick.common.clock import unix_ms
@@ -350,13 +350,17 @@ def is_backlog_full(connection: Connection, bank: int) -> bool:
     return connection.execute(overflow).first() is not None
 
 
-def delete_expired(connection: Connection, before_ms: int) -> int:
+def delete_expired(
+    connection: Connection, before_ms: int, kept: ColumnElement[bool] | None = None
+) -> int:
     """Delete up to `KEYS_PER_QUERY_MAX` messages whose payments expired unsettled, and return the
     count.
 
-    Only deadlines before `before_ms` count. Disputed messages are kept as evidence.
+    Only deadlines before `before_ms` count. Disputed messages, which are evidence, and those that
+    match `kept` stay.
     """
-    is_expired = PASSED.c.until_ms < before_ms, PASSED.c.state == int(State.WAITS)
+    is_expired = [PASSED.c.until_ms < before_ms, PASSED.c.state == int(State.WAITS)]
+    is_expired += [] if kept is None else [~kept]
     query = select(PASSED.c.key).where(*is_expired).limit(KEYS_PER_QUERY_MAX)
     keys = list(connection.scalars(query.with_for_update()))
     delete_rows(connection, keys)

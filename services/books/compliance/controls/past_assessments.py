@@ -13,12 +13,12 @@ from sqlalchemy import select
 
 from tallystick.contracts.attestations import combine_assessments
 from tallystick.network.proofs.governance_records import ATTESTER
-from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
-from tallystick.network.wire.transactions.codec import decode_canonical
+from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
 from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.projection.controls import find_binding_orders_position
+from tallystick.services.books.queries.active_limits import load_rule_changes
 from tallystick.services.books.queries.periods import find_height_at
 
 FILTERED_PAYMENTS_MAX: Final = 500
@@ -87,13 +87,9 @@ class PastAssessments:
         )
 
     def _load_roles(self, snapshot: ReadSnapshot) -> None:
-        roles, changes = snapshot.tables.controls.bank_roles, snapshot.tables.changes
+        roles = snapshot.tables.controls.bank_roles
         for row in snapshot.connection.execute(select(roles).order_by(roles.c.position)):
             self._holders[row.bank, row.role].append((row.position, row.holder or NO_ACCOUNT))
-        changes_query = (
-            select(changes).where(changes.c.only_tiers == 0).order_by(changes.c.position)
-        )
-        for position, _, body in snapshot.connection.execute(changes_query):
-            change = decode_canonical(body)
-            for role in change.roles if isinstance(change, Change | ChangePolicy) else ():
+        for position, change, _ in load_rule_changes(snapshot):
+            for role in change.roles:
                 self._holders[None, role.role].append((position, role.holder))

@@ -26,7 +26,8 @@ from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import LedgerPosition, decode_position
+from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.books.database.gap_tables import is_carried
 from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import (
     load_stored_range,
@@ -54,34 +55,31 @@ class ReceiptBuilder:
 
     def build_receipt(self, place: LedgerPosition) -> Receipt:
         """Return the receipt of the transaction at a position. See `build_receipt_at`."""
+        if is_carried(place.position):
+            raise _missing_block_error()
         block = self._block
         if block is None or block.proof.header.height != place.height:
             block = self._block = self._load_block(place.height)
         body = block.get_body(place.index)
-        if body is not None:
-            return block.build_receipt(place.index, body)
-        ordered_position = self._find_ordered_position(block.get_digest(place.index))
-        return block.build_receipt(place.index, self._load_signed_transaction(ordered_position))
+        if body is None:
+            body = self._load_pending_payment(block.get_digest(place.index))
+        return block.build_receipt(place.index, body)
 
     def get_block_proof(self, height: int) -> BlockProof:
         """Return the proof that a block was certified, which all its receipts share."""
         return self._load_block(height).proof
 
-    def _find_ordered_position(self, digest: bytes) -> LedgerPosition:
-        """Return the position at which the held payment with this digest was first ordered."""
+    def _load_pending_payment(self, digest: bytes) -> bytes:
+        """Return the signed bytes of the payment with this digest, which was once pending."""
         current_generation = select(GENERATIONS.c.number).where(GENERATIONS.c.state == "current")
-        waits = define_generation_tables(
-            self._connection.execute(current_generation).scalar_one()
-        ).waits.c
-        query = select(waits.position).where(waits.digest == digest).limit(1)
-        return decode_position(self._connection.execute(query).scalar_one())
-
-    def _load_signed_transaction(self, position: LedgerPosition) -> bytes:
-        """Return the signed bytes of the transaction at this position."""
-        block_range = load_stored_range(self._connection, position.height).run
-        return block_range.blocks[position.height - _first_height(block_range)].bodies[
-            position.index
-        ]
+        generation = self._connection.execute(current_generation).scalar_one()
+        bodies = define_generation_tables(generation).pending.bodies.c
+        body: bytes | None = self._connection.scalar(
+            select(bodies.body).where(bodies.digest == digest)
+        )
+        if body is None:
+            raise _missing_block_error()
+        return body
 
     def build_block_proof(self, height: int) -> BlockProof:
         """Return the proof that a stored block was certified."""
@@ -160,6 +158,12 @@ class _ProvableBlock:
         findings = block.findings[index] if has_body and block.findings else b""
         item = build_bundle_item(block.outcomes[index], *paths, findings)
         return build_receipt(body, self.proof, item)
+
+
+def _missing_block_error() -> Refused:
+    """Return a refusal that is not NOT_FOUND, which a client would take for an unused id."""
+    message = "The books are incomplete: this payment began in a block that they lack."
+    return Refused(RejectReason.NOT_READY, message)
 
 
 def _first_height(block_range: BlockRange) -> int:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from sqlalchemy import Connection, bindparam, update
 
 from tallystick.network.proofs.feed_pages import ANNOUNCED_SERIALS
+from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.database.cursor import first_block_position
@@ -29,30 +30,31 @@ def write_announced_accounts(
     first_header = blocks[0].header
     # First complete each bank's current group of serials, then apply the new announcements.
     announcements = [
-        (bank, serial - serial % ANNOUNCED_SERIALS + ANNOUNCED_SERIALS, first_header.height)
+        (bank, serial - serial % ANNOUNCED_SERIALS + ANNOUNCED_SERIALS, first_header)
         for bank, serial in cache.serials.items()
         if bank is not None
     ]
     announcements += [
-        (announcement.bank, announcement.serial_end, block.header.height)
+        (announcement.bank, announcement.serial_end, block.header)
         for block in blocks
         if block.feed is not None
         for announcement in block.feed.announced
     ]
-    for bank, serial_end, height in announcements:
-        serials = range(cache.serials.get(bank, 0) + 1, serial_end)
-        if serials and bank not in (cache.shard or ()):
-            _write_accounts(connection, cache, first_header.chain, bank, serials, height)
-            cache.serials[bank] = serials[-1]
+    for bank, serial_end, header in announcements:
+        announce_accounts(connection, cache, header, bank, serial_end)
 
 
-def _write_accounts(
-    connection: Connection, cache: WriterCache, chain: int, bank: int, serials: range, height: int
+def announce_accounts(
+    connection: Connection, cache: WriterCache, header: Header, bank: int, serial_end: int
 ) -> None:
-    """Insert or complete the rows of another bank's accounts with these serial numbers."""
-    accounts = {account_id(chain, ParticipantId(bank), serial): serial for serial in serials}
+    """Insert or complete the rows of another bank's accounts below a serial number."""
+    serials = range(cache.serials.get(bank, 0) + 1, serial_end)
+    if not serials or bank in (cache.shard or ()):
+        return
+    cache.serials[bank] = serials[-1]
+    accounts = {account_id(header.chain, ParticipantId(bank), serial): serial for serial in serials}
     cache.load_accounts(connection, accounts)
-    position = first_block_position(height)
+    position = first_block_position(header.height)
     new_rows = []
     mentioned_rows = []
     for account, serial in accounts.items():

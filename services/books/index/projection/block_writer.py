@@ -105,7 +105,7 @@ class BlockWriter:
             cache = WriterCache(define_generation_tables(state.number))
             cache.initialize(connection)
         with _gc_disabled():
-            blocks = _select_and_write_blocks(connection, cache, blocks)
+            blocks = select_and_write_blocks(connection, cache, blocks)
         connection.execute(
             update(GENERATIONS)
             .where(GENERATIONS.c.number == state.number)
@@ -130,7 +130,7 @@ def _gc_disabled() -> Iterator[None]:
             gc.enable()
 
 
-def _select_and_write_blocks(
+def select_and_write_blocks(
     connection: Connection, cache: WriterCache, blocks: Sequence[Block]
 ) -> list[Block]:
     """Write the blocks, and return them as written. A rebuild may have both kinds of block, if the
@@ -154,7 +154,7 @@ def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[B
     if cache.shard is not None:
         drop_foreign_rows(batch, cache, cache.shard)
     insert_rows(connection, tables.blocks, batch.blocks)
-    _write_accounts(connection, tables, batch)
+    write_accounts(connection, tables, batch)
     insert_rows(connection, tables.assets, batch.assets)
     insert_rows(connection, tables.changes, batch.changes)
     _write_tiers_and_assets(connection, tables, batch)
@@ -178,7 +178,8 @@ def _write_blocks(connection: Connection, cache: WriterCache, blocks: Sequence[B
     add_holdings(connection, tables, cache.holdings, net_changes)
 
 
-def _write_accounts(connection: Connection, tables: Tables, batch: RowBatch) -> None:
+def write_accounts(connection: Connection, tables: Tables, batch: RowBatch) -> None:
+    """Write a batch's new accounts with their addresses, and the keys that changed."""
     addresses = assign_addresses(connection, tables, batch.addresses) if batch.addresses else {}
     new_rows = [(*row, addresses.get(account)) for account, row in batch.accounts.items()]
     insert_rows(connection, tables.accounts, new_rows)

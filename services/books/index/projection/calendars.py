@@ -66,9 +66,20 @@ def write_calendars(
             account=change.account,
             id=change.id,
         )
-        row = change.asset, position, CALENDAR_RECORD.encode(new_calendar)
-        insert_rows(connection, tables.calendars, [row])
-        _replace_days(connection, tables.days, change.asset, new_calendar, time_ms)
+        store_calendar(connection, tables, change.asset, new_calendar, position, time_ms)
+
+
+def store_calendar(
+    connection: Connection,
+    tables: QueueTables,
+    asset: str,
+    calendar: CalendarRecord,
+    position: int,
+    time_ms: int,
+) -> None:
+    """Store the version of an asset's calendar that applies from a position and its time."""
+    insert_rows(connection, tables.calendars, [(asset, position, CALENDAR_RECORD.encode(calendar))])
+    _replace_days(connection, tables.days, asset, calendar, time_ms)
 
 
 def _replace_days(

@@ -14,6 +14,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
+from tallystick.services.books.database.gap_tables import BASE_STATES
 from tallystick.services.books.database.network_check import check_network
 from tallystick.services.books.database.sql_views import create_views, grant_analyst_access
 from tallystick.services.books.database.tables import (
@@ -68,6 +69,7 @@ def create_generation(connection: Connection, genesis: Genesis, number: int, sta
     tables = define_generation_tables(number)
     network_hash = genesis_hash(genesis)
     tables.metadata.create_all(connection)
+    BASE_STATES.create(connection, checkfirst=True)  # an earlier release's database lacks it
     block_hash = Ledger(genesis, MemoryStore()).link
     connection.execute(
         insert(GENERATIONS).values(

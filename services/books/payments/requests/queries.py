@@ -16,6 +16,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Line, Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.gaps import require_no_blocking_gap
 from tallystick.services.books.queries.index_ranges import PAYEE, payment_side_index_range
 from tallystick.services.books.queries.index_scan import EXTRA_ROWS_MAX, truncate_page
 from tallystick.services.books.queries.name_lookup import assets_by_number, require_readable_account
@@ -44,9 +45,11 @@ def list_request_payments(
     """Return one page of the request's settled payments, oldest first, and its held payments.
 
     Raises:
-        Refused: FOREIGN_ACCOUNT if the viewer may not read the account.
+        Refused: FOREIGN_ACCOUNT if the viewer may not read the account; NOT_READY if a payment
+            may be in a gap.
     """
     payee = require_readable_account(snapshot, viewer, account)
+    require_no_blocking_gap(snapshot, account)
     payments = snapshot.tables.payments.c
     conditions = [payments.request == commitment, payments.payee == payee]
     if after is not None:

@@ -17,6 +17,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.gaps import require_no_blocking_gap
 from tallystick.services.books.queries.name_lookup import require_readable_account
 
 _ID_NOT_CONSUMED: Final = (
@@ -33,9 +34,10 @@ def fetch_return_totals(
 
     Raises:
         Refused: FOREIGN_ACCOUNT if the viewer may not read the account; NOT_FOUND if the account
-            received no payment at this position.
+            received no payment at this position; NOT_READY if a return may be in a gap.
     """
     payee = require_readable_account(snapshot, viewer, account)
+    require_no_blocking_gap(snapshot, account, position.height)
     payments = snapshot.tables.payments.c
     accounts = snapshot.tables.accounts
     original = snapshot.connection.execute(

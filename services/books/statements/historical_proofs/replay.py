@@ -204,6 +204,8 @@ class Replay:
         states: list[ReplayedAccount] = []
         for block in block_range.blocks:
             header = block.header
+            if header.height <= ledger.height:  # the ranges that filled a gap may overlap
+                continue
             bodies = [self._checker.check(raw) for raw in block.bodies]
             valid_bodies = [body for body in bodies if isinstance(body, CheckedBody)]
             layer = ledger.execute(

@@ -1,0 +1,40 @@
+"""Warns before pruning about the banks for which a network file lists no books service."""
+
+from pathlib import Path
+
+import structlog
+
+from tallystick.network.proofs.admissions import list_known_banks
+from tallystick.node.config import NodeConfig
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
+
+
+def describe_banks_without_books(settings: NodeConfig) -> str:
+    """Return the warning, or an empty string if every known bank has books.
+
+    It reads the network.json next to the genesis file, or in the folder above it.
+    """
+    folder = settings.genesis.resolve().parent
+    paths = [parent / "network.json" for parent in (folder, folder.parent)]
+    try:
+        network = NetworkFile.load(next(filter(Path.is_file, paths), paths[0]))
+    except BadFile as error:
+        subject = f"cannot tell which banks have a books service ({error.message})"
+    else:
+        owners = {entry.owner_bank for entry in network.books}
+        covered = owners | {bank for shard in network.book_shards for bank in shard.banks}
+        names = [bank.name for bank in list_known_banks(network.genesis) if bank.id not in covered]
+        if 0 in owners or not names:  # books without an owner serve every bank
+            return ""
+        subject = f"network.json lists no books service for {', '.join(names)}"
+    return (
+        f"{subject}. Once the nodes have pruned, a bank without one has no older history, and "
+        "detects a repeated payment only for about two days. Confirm that each bank runs its own"
+    )
+
+
+def warn_about_banks_without_books(settings: NodeConfig) -> None:
+    """Log the warning, if there is one."""
+    if warning := describe_banks_without_books(settings):
+        structlog.get_logger("tallystick.node").warning("pruning is enabled", why=warning)

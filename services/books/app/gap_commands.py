@@ -1,0 +1,43 @@
+"""The operator's actions on gaps, which work while the books service runs."""
+
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from pathlib import Path
+
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.database.gap_tables import Gap
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.index.block_store.block_ranges import load_validator_set_changes
+from tallystick.services.books.sync.exported_blocks import ExportedBlocks
+from tallystick.services.books.sync.gap_filler import create_gap_filler
+from tallystick.services.books.sync.node_client import NodeConnections, load_network_file
+
+
+async def fill_gaps(
+    books: Books, config: BooksConfig, export: Path | None = None, acceptance: str = ""
+) -> Sequence[Gap]:
+    """Store the missing blocks that the nodes or an export have, and return the gaps that still
+    lack some. With `acceptance`, accept those gaps and record that text.
+    """
+    if export is not None and config.source == "feed":
+        raise OperationalError(
+            "these books follow a feed, which takes only pages that f+1 validators have signed. Ask "
+            "their operators to restore their archives with `tallystick ledger prune --restore`"
+        )
+    async with AsyncExitStack() as stack:
+        connections = NodeConnections(replace(config, follow=()), load_network_file(config))
+        stack.push_async_callback(connections.close)
+        filler = create_gap_filler(books, config, connections)
+        gaps = await filler.store_missing_blocks()
+        if export is not None:
+            steps = await books.database.read(load_validator_set_changes)
+            blocks = ExportedBlocks(stack.enter_context(export.open("rb")), steps)
+            gaps = await create_gap_filler(
+                books, config, connections, blocks
+            ).store_missing_blocks()
+        gaps = [gap for gap in gaps if gap.stored_from > gap.first]
+        if acceptance:
+            await filler.accept_gaps([gap for gap in gaps if not gap.is_accepted], acceptance)
+        return gaps
