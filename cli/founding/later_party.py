@@ -6,8 +6,8 @@ from pathlib import Path
 import msgspec
 
 from tallystick.cli.founding.charter import Party, check_party_name, fold_name
-from tallystick.cli.founding.exchange import FILE_BYTES_MAX
-from tallystick.cli.founding.party_config import OPERATORS_FILE, Endpoint
+from tallystick.cli.founding.exchange import FILE_BYTES_MAX, OPERATORS_FILE
+from tallystick.cli.founding.party_config import Endpoint
 from tallystick.cli.onboarding.node_descriptors import Invitation, read_invitation
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.bank_directory import Banks

@@ -12,7 +12,12 @@ from tallystick.cli.bootstrap.network_init import OPERATOR, PROMETHEUS, TOKEN_DA
 from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.cli.founding.assembly import Founding
 from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME, Party
-from tallystick.cli.founding.exchange import read_document, write_document
+from tallystick.cli.founding.exchange import (
+    NETWORK_FILE,
+    OPERATORS_FILE,
+    read_document,
+    write_document,
+)
 from tallystick.cli.founding.node_process import has_node_data
 from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
 from tallystick.cli.onboarding.node_descriptors import Invitation, build_node_descriptor
@@ -38,10 +43,6 @@ from tallystick.server.auth.tokens import BANK_SCOPES, Scope
 from tallystick.services.books.app.bootstrap import NAME as BOOKS
 from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
 
-NETWORK_FILE: Final = "network.json"
-"""Written last, so that an interrupted configuration is repeated."""
-OPERATORS_FILE: Final = "operators.json"
-"""On a confidential network, the network file that a founding operator gives to later banks."""
 _FOUNDING_FILE: Final = "founding.json"
 
 Endpoint = Mapping[str, object]

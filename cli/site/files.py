@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
-from tallystick.cli.founding.party_config import NETWORK_FILE, OPERATORS_FILE
+from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE
 from tallystick.cli.operator_support.settings_edits import Values, apply_edits, read_text_and_values
 from tallystick.common.atomic_files import write_output
 from tallystick.server.config import decode_text

@@ -8,8 +8,8 @@ import typer
 from msgspec.structs import replace
 
 from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
+from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE
 from tallystick.cli.founding.options import Folder, PasswordFile, exit_on_error
-from tallystick.cli.founding.party_config import NETWORK_FILE, OPERATORS_FILE
 from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
 from tallystick.cli.onboarding.add_peer import reload_node
 from tallystick.cli.onboarding.commands import UNREACHABLE_HOSTS

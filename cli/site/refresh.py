@@ -11,8 +11,8 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
+from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE
 from tallystick.cli.founding.options import exit_on_error
-from tallystick.cli.founding.party_config import NETWORK_FILE, OPERATORS_FILE
 from tallystick.cli.onboarding.add_peer import add_peer, reload_node
 from tallystick.cli.onboarding.node_descriptors import Card
 from tallystick.cli.site.files import (
