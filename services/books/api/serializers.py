@@ -6,7 +6,10 @@ may not see.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from functools import cache
+from inspect import isclass
+from types import UnionType
+from typing import Any, Final, TypeVar, Union, get_args, get_origin
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType, structs
@@ -17,13 +20,56 @@ from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books.api import documents, schemas
 from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.payment_messages import PaymentMessage
 from tallystick.services.books.database.unknown_entries import STATUS_NAMES
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.limit_findings import serialize_findings
 from tallystick.services.books.queries.message_details import message_asset
 from tallystick.services.books.queries.turnover import Turnover
+
+D = TypeVar("D", bound=Struct)
+
+_get_fields: Final = cache(structs.fields)
+
+
+def build_document(document_type: type[D], view: Any, /, **values: Any) -> D:
+    """Create a response from `values` and, for its other fields, the attributes of a query result.
+
+    Only the fields that `document_type` declares are read, and `exponent` is that of `view.asset`.
+    Ids, positions, amounts, assets, parties, payments and nested results get their JSON form.
+    """
+    for field in _get_fields(document_type):
+        if field.name in values:
+            value = values[field.name]
+        elif field.name == "exponent":
+            value = None if view.asset is None else view.asset.exponent
+        else:
+            value = getattr(view, field.name)
+        values[field.name] = _convert_value(value, field.type)
+    return document_type(**values)
+
+
+def _convert_value(value: Any, field_type: Any) -> Any:
+    match value:
+        case None | UnsetType():
+            return value
+        case bytes():
+            return value.hex()
+        case LedgerPosition():
+            return str(value)
+        case view_models.Asset():
+            return value.code
+        case view_models.Party():
+            return serialize_party(value)
+        case view_models.IndexedPayment():
+            return serialize_payment(value)
+    if get_origin(field_type) in (Union, UnionType):  # an optional field
+        field_type = get_args(field_type)[0]
+    if get_origin(field_type) is list:
+        return [_convert_value(item, get_args(field_type)[0]) for item in value]
+    if isclass(field_type) and issubclass(field_type, Struct) and type(value) is not field_type:
+        return build_document(field_type, value)
+    return str(value) if field_type == history_entries.Minor else value
 
 
 def encode_compact_json(document: Struct | Mapping[str, Any]) -> str:
@@ -70,24 +116,15 @@ def serialize_payment(payment: view_models.IndexedPayment) -> documents.Payment:
 def serialize_payment_with_message(payment: view_models.IndexedPayment) -> documents.FoundPayment:
     """Serialize a payment with what the gateway knows about it, except for the parties' names."""
     uetr_id = parse_uetr_id(payment.id)
-    message = payment.message
+    message: documents.PaymentMessage | UnsetType = UNSET
+    if payment.message is not None:
+        exponent = message_asset(payment.message).exponent
+        message = build_document(documents.PaymentMessage, payment.message, exponent=exponent)
     return documents.FoundPayment(
         **structs.asdict(serialize_payment(payment)),
         uetr=UNSET if uetr_id is None else uetr_id.uetr,
         gateway_reason=payment.gateway_reason or UNSET,
-        message=UNSET if message is None else _serialize_message(message),
-    )
-
-
-def _serialize_message(message: PaymentMessage) -> documents.PaymentMessage:
-    return documents.PaymentMessage(
-        name=message.name,
-        message_id=message.message_id,
-        end_to_end_id=message.end_to_end_id,
-        reference=message.reference,
-        asset=message.asset,
-        exponent=message_asset(message).exponent,
-        amount_minor=str(message.amount_minor),
+        message=message,
     )
 
 
@@ -101,49 +138,7 @@ def serialize_legs(
 
 def serialize_held_payment(case: view_models.Case) -> documents.Case:
     """Serialize a current or past held payment."""
-    activity = case.since_held
-    return documents.Case(
-        payment=serialize_payment(case.payment),
-        digest=case.digest.hex(),
-        until_ms=case.until_ms,
-        ended=None if case.ended is None else serialize_payment(case.ended),
-        decisions=list(map(_serialize_decision, case.decisions)),
-        usual=None if case.usual is None else _serialize_typical_activity(case.usual),
-        since_held=None if activity is None else list(map(_serialize_activity, activity)),
-        legs=serialize_legs(case.legs),
-    )
-
-
-def _serialize_decision(decision: view_models.ReviewDecision) -> documents.Ruled:
-    return documents.Ruled(
-        place=str(decision.place),
-        time_ms=decision.time_ms,
-        officer=serialize_party(decision.officer),
-    )
-
-
-def _serialize_typical_activity(activity: view_models.TypicalActivity) -> documents.Usual:
-    return documents.Usual(
-        payments=activity.payments,
-        days=activity.days,
-        largest_minor=str(activity.largest_minor),
-        typical_minor=str(activity.typical_minor),
-        to_this_payee=activity.to_this_payee,
-    )
-
-
-def _serialize_activity(activity: view_models.PayerActivity) -> documents.PayerActivity:
-    return documents.PayerActivity(
-        asset=activity.asset.code,
-        exponent=activity.asset.exponent,
-        payments=activity.payments,
-        total_minor=str(activity.total_minor),
-        to_this_payee=activity.to_this_payee,
-        to_this_payee_minor=str(activity.to_this_payee_minor),
-        is_partial=activity.is_partial,
-        held=activity.held,
-        held_minor=str(activity.held_minor),
-    )
+    return build_document(documents.Case, case, legs=serialize_legs(case.legs))
 
 
 def _outcome_fields(entry: view_models.Line | view_models.IndexedPayment) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from tallystick.services.books.api.route_terms import (
     SEARCH_REFUSALS,
     TIME_RANGE_PARAMS,
 )
+from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.api.table_export import EXPORTS, XLSX_CONTENT_TYPE, send_table
 from tallystick.services.books.compliance.cases import documents, schemas
 from tallystick.services.books.compliance.cases.access_log_routes import (
@@ -80,10 +81,8 @@ async def get_cases(request: web.Request) -> documents.PageOfCaseSummaries:
     await request.app[RECORDER].record_view(
         officer.viewer, request.path, request.query_string, now_ms
     )
-    cases = [serialize_case_summary(case) for case in page.cases]
-    return documents.PageOfCaseSummaries(
-        cases=cases, total=page.total, next=page.next, as_of=page.as_of
-    )
+    cases = map(serialize_case_summary, page.cases)
+    return build_document(documents.PageOfCaseSummaries, page, cases=cases)
 
 
 @ROUTES.add(

@@ -15,10 +15,7 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import LimitRow, Period
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.services.books.api.dependencies import get_viewer, read_as_viewer, run_query
-from tallystick.services.books.api.query_parameters import (
-    parse_account_param,
-    parse_int_param,
-)
+from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
 from tallystick.services.books.api.request_bodies import parse_json_body
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
@@ -30,11 +27,7 @@ from tallystick.services.books.api.route_terms import (
     READERS,
     SEARCH_REFUSALS,
 )
-from tallystick.services.books.api.serializers import (
-    format_position,
-    serialize_optional_party,
-    serialize_party,
-)
+from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.api.table_export import EXPORTS
 from tallystick.services.books.compliance.controls import documents, schemas
 from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
@@ -86,7 +79,8 @@ async def list_limit_changes(request: web.Request) -> documents.LimitSets:
 )
 async def list_bank_role_changes(request: web.Request) -> documents.BankRoleChanges:
     """List the changes to bank roles."""
-    return _serialize_role_changes(await _read_page(request, limit_rows.list_bank_role_changes))
+    page = await _read_page(request, limit_rows.list_bank_role_changes)
+    return build_document(documents.BankRoleChanges, page, changes=page.lines)
 
 
 @ROUTES.add("restrictions", "GET /v1/restrictions", INSTITUTIONS, query=_ACCOUNT_PARAMS)
@@ -120,27 +114,12 @@ async def get_incoming_findings(request: web.Request) -> documents.IncomingFindi
     """List the incoming payments that a payee's limit row reported or rejected."""
     page = await _read_page(request, list_incoming_findings)
     findings = [
-        documents.IncomingFinding(
-            height=finding.height,
-            time_ms=finding.time_ms,
-            participant=finding.participant,
-            bank=finding.bank,
-            account=finding.account.hex(),
-            digest=finding.digest.hex(),
-            place=format_position(finding.place),
-            asset=finding.asset.code,
-            exponent=finding.asset.exponent,
-            amount_minor=str(finding.amount_minor),
-            finding=serialize_limit_finding(finding.finding),
+        build_document(
+            documents.IncomingFinding, line, finding=serialize_limit_finding(line.finding)
         )
-        for finding in page.lines
+        for line in page.lines
     ]
-    return documents.IncomingFindings(
-        findings=findings,
-        next=format_position(page.next),
-        complete_through=page.complete_through,
-        as_of=page.as_of,
-    )
+    return build_document(documents.IncomingFindings, page, findings=findings)
 
 
 @ROUTES.add("customer", "GET /v1/accounts/{account}/customer", INSTITUTIONS, query=MIN_HEIGHT_PARAM)
@@ -176,27 +155,23 @@ async def replay_limit_change(request: web.Request) -> documents.LimitReplay:
     change = _decode_change(body.change)
     with request.app[EXPORTS].reserve(get_viewer(request).name, 1):
         replay, as_of = await read_as_viewer(request, replay_change, change, body.days)
-    return documents.LimitReplay(
-        first_height=replay.first_height,
-        last_height=replay.last_height,
-        is_partial=replay.is_partial,
-        payments=replay.payments,
+    return build_document(
+        documents.LimitReplay,
+        replay,
         not_replayed=[
             documents.LimitReplayOmission(measure=name, payments=count)
             for name, count in replay.not_replayed
         ],
         totals=[
-            documents.LimitReplayTotal(
-                asset=total.asset.code,
-                exponent=total.asset.exponent,
+            build_document(
+                documents.LimitReplayTotal,
+                total,
                 before=DECISIONS[total.before],
                 after=DECISIONS[total.after],
-                payments=total.payments,
-                amount_minor=str(total.amount_minor),
             )
             for total in replay.totals
         ],
-        differences=list(map(_serialize_difference, replay.differences)),
+        differences=map(_serialize_difference, replay.differences),
         as_of=as_of,
     )
 
@@ -230,118 +205,66 @@ def _decode_change(text: str) -> ChangePolicy:
 
 
 def _serialize_difference(difference: Difference) -> documents.LimitReplayDifference:
-    payment = difference.payment
     old_result, new_result = difference.before, difference.after
-    asset = require_present(payment.asset, "a replayed payment has no asset")
     deciding_result = new_result if new_result.action else old_result
-    return documents.LimitReplayDifference(
-        place=str(payment.place),
-        time_ms=payment.time_ms,
-        id=payment.id.hex(),
-        payer=serialize_party(payment.payer),
-        payee=serialize_optional_party(payment.payee),
-        asset=asset.code,
-        exponent=asset.exponent,
-        amount_minor=str(difference.amount_minor),
+    finding = require_present(deciding_result.finding, "a row acted without a finding")
+    return build_document(
+        documents.LimitReplayDifference,
+        difference.payment,
+        asset=require_present(difference.payment.asset, "a replayed payment has no asset"),
+        amount_minor=difference.amount_minor,
         before=DECISIONS[old_result.action],
         after=DECISIONS[new_result.action],
         may_wait=difference.may_wait,
-        account=deciding_result.account.hex(),
-        finding=serialize_limit_finding(
-            require_present(deciding_result.finding, "a row acted without a finding")
-        ),
+        account=deciding_result.account,
+        finding=serialize_limit_finding(finding),
     )
-
-
-def _format_optional_hex(value: bytes | None) -> str | None:
-    return None if value is None else value.hex()
 
 
 def _serialize_limit_row(row: LimitRow) -> documents.LimitRow:
     measure = MEASURES[row.measure]
-    return documents.LimitRow(
+    return build_document(
+        documents.LimitRow,
+        row,
         measure=measure.name,
         unit=measure.unit.name.lower(),
         period=Period(row.period).name.lower(),
-        per_customer=row.per_customer,
-        threshold=str(row.threshold),
         action=DECISIONS[row.action],
         if_missing=DECISIONS[row.if_missing],
-        wait_ms=row.wait_ms,
-        visible=row.visible,
     )
 
 
 def _serialize_limit_set(limit_set: limit_rows.IndexedLimitSet) -> documents.LimitSet:
-    change = limit_set.change
     change_document = None
-    if change is not None:
-        change_document = documents.LimitSetChange(
-            place=str(change.place),
-            time_ms=change.time_ms,
-            signed_by=serialize_party(change.actor),
-            rows_before=list(map(_serialize_limit_row, change.rows_before)),
+    if (change := limit_set.change) is not None:
+        rows_before = map(_serialize_limit_row, change.rows_before)
+        change_document = build_document(
+            documents.LimitSetChange, change, signed_by=change.actor, rows_before=rows_before
         )
-    return documents.LimitSet(
+    return build_document(
+        documents.LimitSet,
+        limit_set,
         source=limit_set.source.name.lower(),
-        participant=limit_set.participant,
-        asset=limit_set.asset.code,
-        exponent=limit_set.asset.exponent,
-        tier=limit_set.tier,
-        account=_format_optional_hex(limit_set.account),
-        rows=list(map(_serialize_limit_row, limit_set.rows)),
+        rows=map(_serialize_limit_row, limit_set.rows),
         change=change_document,
     )
 
 
-def _serialize_role_change(change: limit_rows.BankRoleChange) -> documents.BankRoleChange:
-    return documents.BankRoleChange(
-        place=str(change.place),
-        time_ms=change.time_ms,
-        participant=change.participant,
-        role=change.role,
-        holder=_format_optional_hex(change.holder),
-        holder_before=_format_optional_hex(change.holder_before),
-        is_current=change.is_current,
-    )
-
-
 def _serialize_restriction(restriction: restrictions.IndexedRestriction) -> documents.Restriction:
-    asset = restriction.asset
-    return documents.Restriction(
-        place=str(restriction.place),
-        time_ms=restriction.time_ms,
+    return build_document(
+        documents.Restriction,
+        restriction,
         cause=restriction.cause.value,
-        signed_by=serialize_optional_party(restriction.actor),
-        participant=restriction.participant,
-        bank=restriction.bank,
-        customer=_format_optional_hex(restriction.customer),
-        accounts=[account.hex() for account in restriction.accounts],
-        by_authority=restriction.by_authority,
-        reference=restriction.reference.hex(),
+        signed_by=restriction.actor,
         flags=flag_names(restriction.flags),
         flags_before=flag_names(restriction.flags_before),
-        asset=None if asset is None else asset.code,
-        exponent=None if asset is None else asset.exponent,
-        amount_minor=str(restriction.amount_minor),
-        payee=serialize_optional_party(restriction.payee),
     )
 
 
 def _serialize_limit_sets(page: Page[limit_rows.IndexedLimitSet]) -> documents.LimitSets:
-    sets = list(map(_serialize_limit_set, page.lines))
-    return documents.LimitSets(sets=sets, next=format_position(page.next), as_of=page.as_of)
-
-
-def _serialize_role_changes(page: Page[limit_rows.BankRoleChange]) -> documents.BankRoleChanges:
-    changes = list(map(_serialize_role_change, page.lines))
-    return documents.BankRoleChanges(
-        changes=changes, next=format_position(page.next), as_of=page.as_of
-    )
+    return build_document(documents.LimitSets, page, sets=map(_serialize_limit_set, page.lines))
 
 
 def _serialize_restrictions(page: Page[restrictions.IndexedRestriction]) -> documents.Restrictions:
-    entries = list(map(_serialize_restriction, page.lines))
-    return documents.Restrictions(
-        restrictions=entries, next=format_position(page.next), as_of=page.as_of
-    )
+    entries = map(_serialize_restriction, page.lines)
+    return build_document(documents.Restrictions, page, restrictions=entries)

@@ -7,7 +7,6 @@ from typing import Final
 from zoneinfo import ZoneInfo
 
 from aiohttp import web
-from msgspec import structs
 from pydantic import StrictBool
 
 from tallystick.network.wire.errors import Refused
@@ -15,10 +14,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, read_as_viewer, run_query
-from tallystick.services.books.api.query_parameters import (
-    MIN_HEIGHT,
-    parse_search_query,
-)
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_search_query
 from tallystick.services.books.api.request_bodies import parse_json_body
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
@@ -27,7 +23,7 @@ from tallystick.services.books.api.route_terms import (
     OFFICERS,
     TIME_RANGE_PARAMS,
 )
-from tallystick.services.books.api.serializers import format_position, serialize_payment
+from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.compliance.fraud_alerts import documents
 from tallystick.services.books.compliance.fraud_alerts import views as fraud_views
@@ -86,12 +82,8 @@ async def list_fraud_alerts(request: web.Request) -> documents.PageOfNotices:
             get_fraud_service_status(snapshot, viewer, now_ms),
         ),
     )
-    return documents.PageOfNotices(
-        notices=[_serialize_alert(alert) for alert in page.lines],
-        next=format_position(page.next),
-        scoring=None if service_status is None else _serialize_status(service_status),
-        as_of=page.as_of,
-    )
+    scoring = None if service_status is None else _serialize_status(service_status)
+    return build_document(documents.PageOfNotices, page, notices=page.lines, scoring=scoring)
 
 
 @ROUTES.add(
@@ -103,7 +95,7 @@ async def get_fraud_alert(request: web.Request) -> documents.OneNotice:
     """
     position = parse_position(request.match_info["place"])
     alert, as_of = await read_as_viewer(request, require_fraud_alert, position)
-    return documents.OneNotice(**structs.asdict(_serialize_alert(alert)), as_of=as_of)
+    return build_document(documents.OneNotice, alert, as_of=as_of)
 
 
 @ROUTES.add(
@@ -145,29 +137,11 @@ def _parse_alert_query(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery
     )
 
 
-def _serialize_alert(alert: fraud_views.FraudAlertView) -> documents.Notice:
-    return documents.Notice(
-        payment=serialize_payment(alert.payment),
-        ended=None if alert.ended is None else serialize_payment(alert.ended),
-        score=alert.score,
-        is_high=alert.is_high,
-        model=alert.model.hex(),
-        reasons=list(alert.reasons),
-        verdict=alert.verdict,
-        bank_verdict=alert.bank_verdict,
-        earlier_verdicts=list(alert.earlier_verdicts),
-        earlier_bank_verdicts=list(alert.earlier_bank_verdicts),
-    )
-
-
 def _serialize_status(status: fraud_views.FraudServiceStatus) -> documents.Scoring:
-    health = status.health
-    return documents.Scoring(
-        height=health.height,
-        model=health.model,
-        is_approved=health.is_approved,
+    return build_document(
+        documents.Scoring,
+        status.health,
         is_silent=status.is_silent,
         is_behind=status.is_behind,
-        is_score_drift=health.is_score_drift,
-        drifted=[drift.feature for drift in health.drifted],
+        drifted=[drift.feature for drift in status.health.drifted],
     )

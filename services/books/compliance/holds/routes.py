@@ -81,9 +81,5 @@ async def list_held_payments(request: web.Request) -> documents.Cases:
         return list_ended_holds(snapshot, viewer, first_height, last_height, limit, after)
 
     page, as_of = await read_as_viewer(request, read_page)
-    return documents.Cases(
-        cases=list(map(serializers.serialize_held_payment, page.cases)),
-        total=page.total,
-        next=serializers.format_position(page.next),
-        as_of=as_of,
-    )
+    cases = map(serializers.serialize_held_payment, page.cases)
+    return serializers.build_document(documents.Cases, page, cases=cases, as_of=as_of)

@@ -23,11 +23,7 @@ from tallystick.services.books.api.route_terms import (
     MIN_HEIGHT_PARAM,
     READERS,
 )
-from tallystick.services.books.api.serializers import (
-    format_position,
-    serialize_optional_party,
-    serialize_party,
-)
+from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries import pending
@@ -129,44 +125,19 @@ async def list_pending_payments(request: web.Request) -> PendingPayments:
     page = await run_query(
         request, pending.list_pending_payments, get_viewer(request), pending_query
     )
-    return PendingPayments(
-        pending=list(map(serialize_pending_payment, page.lines)),
-        next=format_position(page.next),
-        as_of=page.as_of,
-    )
+    return build_document(PendingPayments, page, pending=map(serialize_pending_payment, page.lines))
 
 
 def serialize_pending_payment(payment: pending.PendingPayment) -> PendingPayment:
     """Serialize an open authorization, the first side of a deal, or a queued payment."""
     instruction = payment.instruction
-    return PendingPayment(
-        place=str(payment.place),
-        time_ms=payment.time_ms,
+    return build_document(
+        PendingPayment,
+        payment,
         type=pending.STATE_NAMES[payment.state],
-        digest=payment.digest.hex(),
-        id=instruction.id.hex(),
-        payer=serialize_party(payment.payer),
-        capturer=serialize_optional_party(payment.capturer),
-        counterparty=serialize_optional_party(payment.counterparty),
-        request=get_payment_reference(instruction).hex() or None,
+        id=instruction.id,
+        request=get_payment_reference(instruction) or None,
         until_ms=instruction.settle_by_ms,
-        legs=[_serialize_leg(number, leg) for number, leg in enumerate(payment.legs)],
-        transaction=encode(instruction).hex(),
-        mismatch=None if payment.mismatch is None else _serialize_mismatch(payment.mismatch),
+        legs=[build_document(PendingLeg, leg, leg=index) for index, leg in enumerate(payment.legs)],
+        transaction=encode(instruction),
     )
-
-
-def _serialize_leg(number: int, leg: pending.PendingLeg) -> PendingLeg:
-    return PendingLeg(
-        leg=number,
-        payer=serialize_party(leg.payer),
-        payee=serialize_party(leg.payee),
-        asset=leg.asset.code,
-        exponent=leg.asset.exponent,
-        amount_minor=str(leg.amount_minor),
-    )
-
-
-def _serialize_mismatch(mismatch: pending.Mismatch) -> Mismatch:
-    differences = [TermDifference(**difference._asdict()) for difference in mismatch.differences]
-    return Mismatch(place=str(mismatch.place), differences=differences)

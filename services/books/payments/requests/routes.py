@@ -83,18 +83,10 @@ def _read_request_payments(
         for payment in list_pending_payments(snapshot, viewer, pending_query).lines
         if payment.legs[0].payee.account == account
     ]
-    return RequestPayments(
-        lines=list(map(serializers.serialize_history_entry, page.lines)),
-        next=serializers.format_position(page.next),
-        processing=[
-            ProcessingPayment(
-                asset=payment.asset.code,
-                exponent=payment.asset.exponent,
-                amount_minor=str(payment.amount_minor),
-                until_ms=payment.until_ms,
-            )
-            for payment in processing_payments
-        ],
+    return serializers.build_document(
+        RequestPayments,
+        page,
+        lines=map(serializers.serialize_history_entry, page.lines),
+        processing=processing_payments,
         authorized=authorizations or UNSET,
-        as_of=snapshot.as_of,
     )

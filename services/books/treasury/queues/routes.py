@@ -5,7 +5,6 @@ from datetime import date
 from typing import Final
 
 from aiohttp import web
-from msgspec.structs import asdict
 
 from tallystick.network.wire.date_periods import parse_period
 from tallystick.network.wire.errors import Refused
@@ -13,9 +12,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import date_from_number
 from tallystick.server.auth.tokens import Scope
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, read_as_viewer, run_query
-from tallystick.services.books.api.query_parameters import (
-    parse_int_param,
-)
+from tallystick.services.books.api.query_parameters import parse_int_param
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
     INSTITUTIONS,
@@ -23,7 +20,7 @@ from tallystick.services.books.api.route_terms import (
     READERS,
     SEARCH_REFUSALS,
 )
-from tallystick.services.books.api.serializers import serialize_party
+from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.business_dates import (
@@ -128,11 +125,10 @@ async def get_calendar(request: web.Request) -> schemas.BusinessCalendar:
         calendar = load_current_calendar(snapshot, code)
         today = get_current_business_date(snapshot, code, zone)
         start, end = parse_period(query["period"]) if "period" in query else (today, date.max)
-        days = []
-        for day in business_days(snapshot, code, start, end):
-            fields = asdict(day)
-            fields["date"] = date_from_number(day.date).isoformat()
-            days.append(schemas.BusinessDay(**fields))
+        days = [
+            build_document(schemas.BusinessDay, day, date=date_from_number(day.date).isoformat())
+            for day in business_days(snapshot, code, start, end)
+        ]
         return schemas.BusinessCalendar(
             asset=code,
             date=today.isoformat(),
@@ -163,78 +159,46 @@ def _parse_date(text: str) -> date:
 
 
 def _serialize_payment(payment: queues.QueuedPayment) -> schemas.QueuedPayment:
-    return schemas.QueuedPayment(
-        place=str(payment.place),
-        time_ms=payment.time_ms,
-        digest=payment.digest.hex(),
-        id=payment.id.hex(),
-        reference=payment.reference,
-        payer=serialize_party(payment.payer),
-        payee=serialize_party(payment.payee),
-        amount_minor=str(payment.amount_minor),
-        priority=payment.priority.name.lower(),
-        earliest_ms=payment.earliest_ms,
-        settle_by_ms=payment.settle_by_ms,
-        waiting_for=payment.waiting_for.value,
+    priority, waiting_for = payment.priority.name.lower(), payment.waiting_for.value
+    return build_document(
+        schemas.QueuedPayment, payment, priority=priority, waiting_for=waiting_for
     )
 
 
 def _serialize_account(position: liquidity.AccountLiquidity) -> schemas.AccountLiquidity:
-    return schemas.AccountLiquidity(
-        account=serialize_party(position.account),
-        opening_minor=str(position.totals.opening_minor),
-        received_minor=str(position.turnover.received_minor),
-        paid_minor=str(position.turnover.paid_minor),
-        balance_minor=str(position.totals.closing_minor),
-        lowest_minor=str(position.totals.lowest_minor),
-        curve=[
-            schemas.CurvePoint(time_ms=point.time_ms, balance_minor=str(point.balance_minor))
-            for point in position.curve
-        ],
+    return build_document(
+        schemas.AccountLiquidity,
+        position,
+        opening_minor=position.totals.opening_minor,
+        received_minor=position.turnover.received_minor,
+        paid_minor=position.turnover.paid_minor,
+        balance_minor=position.totals.closing_minor,
+        lowest_minor=position.totals.lowest_minor,
         queue=None if position.needs is None else _serialize_funding_needs(position.needs),
     )
 
 
-def _serialize_funds_needed(funds: liquidity.FundsNeeded) -> schemas.FundsNeeded:
-    return schemas.FundsNeeded(
-        gross_minor=str(funds.gross_minor),
-        netted_minor=None if funds.netted_minor is None else str(funds.netted_minor),
-    )
-
-
 def _serialize_funding_needs(needs: liquidity.QueueNeeds) -> schemas.QueueSummary:
-    return schemas.QueueSummary(
-        due=needs.due,
-        timed=needs.timed,
-        due_minor=str(needs.due_minor),
-        timed_minor=str(needs.timed_minor),
-        blocked_minor=str(needs.funds.blocked_minor),
+    return build_document(
+        schemas.QueueSummary,
+        needs,
+        blocked_minor=needs.funds.blocked_minor,
         is_restricted=needs.funds.is_stopped,
-        release_next=_serialize_funds_needed(needs.next),
-        release_all=_serialize_funds_needed(needs.all),
+        release_next=needs.next,
+        release_all=needs.all,
     )
 
 
 def _serialize_gridlock(gridlock: liquidity.Gridlock) -> schemas.Gridlock:
-    return schemas.Gridlock(
-        asset=gridlock.asset.code,
-        exponent=gridlock.asset.exponent,
-        payments=gridlock.payments,
-        settling=gridlock.settling,
-        amount_minor=str(gridlock.amount_minor),
-        short_minor=str(gridlock.shortfall_minor),
-        settling_minor=str(gridlock.settling_minor),
-        accounts=[
-            schemas.Shortfall(
-                account=serialize_party(shortfall.account),
-                payments=shortfall.payments,
-                outgoing_minor=str(shortfall.outgoing_minor),
-                incoming_minor=str(shortfall.incoming_minor),
-                funds_minor=str(shortfall.funds_minor),
-                short_minor=str(shortfall.shortfall_minor),
-                oldest_ms=shortfall.oldest_ms,
-                is_restricted=shortfall.is_stopped,
-            )
-            for shortfall in gridlock.accounts
-        ],
+    accounts = [
+        build_document(
+            schemas.Shortfall,
+            shortfall,
+            short_minor=shortfall.shortfall_minor,
+            is_restricted=shortfall.is_stopped,
+        )
+        for shortfall in gridlock.accounts
+    ]
+    return build_document(
+        schemas.Gridlock, gridlock, short_minor=gridlock.shortfall_minor, accounts=accounts
     )
