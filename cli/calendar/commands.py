@@ -16,8 +16,7 @@ from tallystick.cli.wallet_support.options import Asset, Json, Reader
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.queue_output import build_day_document, format_day_table
 from tallystick.cli.wallet_support.submission import Sender, Sending
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.calendar_plan import OpeningHours, resolve_time_zone
@@ -161,7 +160,7 @@ def set_(
         renewal = plan_renewal(current_calendar, hours, period, holiday_file.dates, replace)
         preview = _describe_renewal(asset, renewal, holiday_file, resolve_time_zone(hours.zone))
         if renewal.refusal and not dry_run:
-            raise Refused(RejectReason.BAD_FIELD, f"{renewal.refusal}, or {_REPLACE_HINT}")
+            raise bad_field_error(f"{renewal.refusal}, or {_REPLACE_HINT}")
         return await _preview_and_send_change(
             wallet, sender, asset, renewal.days, preview, dry_run, yes
         )

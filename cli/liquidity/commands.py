@@ -22,8 +22,7 @@ from tallystick.cli.liquidity.simulation import simulate
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.wallet.core.payment_table import FILE_BYTES_MAX
 from tallystick.wallet.tabular.clock_times import parse_time_of_day
 from tallystick.wallet.tabular.typed_times import parse_date
@@ -133,11 +132,11 @@ def _resolve_focus_bank(day: PaymentDay, name: str) -> int | None:
     focus = indexes.get(normalize_bank_name(name) or OWN_BANK)
     if name and focus is None:
         detail = f"there is no bank {name!r}; the file has {', '.join(map(repr, day.banks[:10]))}"
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
     if focus is not None and all(payment.payer != focus for payment in day.payments):
         detail = (
             f"{day.banks[focus]!r} has no outgoing payments; name it as a payer, or mark them with "
             "a direction column or negative amounts"
         )
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
     return focus

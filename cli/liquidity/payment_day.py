@@ -16,9 +16,8 @@ from typing import Final, NamedTuple
 from tallystick.cli.liquidity.payment_times import build_timeline, parse_row_time
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.iso20022.identifier_codes import normalize_bic
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError, Refused, bad_field_error
 from tallystick.network.wire.money import asset_decimals, parse_amount
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.services.fraud.history.cells import parse_result
 from tallystick.services.fraud.history.columns import (
@@ -133,7 +132,7 @@ def read_payment_day(
     data_rows = (row for row in table.rows() if row.number > header.number)
     rows = list(islice(data_rows, PAYMENTS_MAX + 1))
     if len(rows) > PAYMENTS_MAX:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"the file has more than {PAYMENTS_MAX:,} rows; export one day at a time"
         )
     reader = _RowReader(table, header, column_indexes, options)
@@ -144,7 +143,7 @@ def read_payment_day(
 
     assets = sorted({get_asset(row) for row in rows} - {""})
     if not asset and len(assets) > 1:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"the file has several assets ({', '.join(assets[:10])}); pass --asset"
         )
     asset = asset.strip().upper() or "".join(assets)
@@ -152,11 +151,11 @@ def read_payment_day(
     payments = sorted(reader.read_payments(rows, asset, day), key=lambda payment: payment.time_ms)
     if not payments:
         description = f"{asset} payments".strip() + (f" on {day}" if day else "")
-        raise _bad_field_error("; ".join((f"the file has no {description}", *reader.warnings)))
+        raise bad_field_error("; ".join((f"the file has no {description}", *reader.warnings)))
     if payments[-1].time_ms - payments[0].time_ms > DAY_MS:
-        raise _bad_field_error("the payments span more than 24 hours; choose one day with --date")
+        raise bad_field_error("the payments span more than 24 hours; choose one day with --date")
     if sum(payment.amount_minor for payment in payments) > TOTAL_MINOR_MAX:
-        raise _bad_field_error("the amounts add up to more than the ledger can hold")
+        raise bad_field_error("the amounts add up to more than the ledger can hold")
     return PaymentDay(reader.banks, payments, asset, asset_decimals(asset), reader.warnings)
 
 
@@ -173,7 +172,7 @@ def _find_header(
 ) -> tuple[Table, Row, dict[str, int]]:
     """Return the table that holds the payments, its header row, and each field's column index."""
     if unknown := sorted(header_overrides.keys() - _COLUMNS.keys()):
-        raise _bad_field_error(
+        raise bad_field_error(
             f"unknown field {unknown[0]!r} in --column; use {', '.join(_COLUMNS)}"
         )
     candidates = []
@@ -185,7 +184,7 @@ def _find_header(
             try:
                 column_indexes = find_columns(row.cells, _COLUMNS, header_overrides)
             except OperationalError as error:
-                raise _bad_field_error(f"row {row.number}: {error}") from None
+                raise bad_field_error(f"row {row.number}: {error}") from None
             fields = column_indexes.keys()
             has_banks = {"payer", "payee"} <= fields or "counterparty" in fields
             has_time = "time" in fields or "date" in fields
@@ -197,13 +196,13 @@ def _find_header(
             f", with {header_overrides[column]!r}" for column in sorted(required_columns)
         )
         target = f"sheet {sheet!r} with a header row" if sheet else "header row"
-        raise _bad_field_error(
+        raise bad_field_error(
             f"no {target} was found{headers}; the columns must be time, amount, and either payer "
             "and payee or counterparty. Name other headers with --column FIELD=HEADER"
         )
     first_table, _, _ = candidates[0]
     if len(candidates) > 1 and first_table.is_grid:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"several sheets have payments; pass one, such as --sheet {first_table.name!r}"
         )
     return candidates[0]
@@ -232,7 +231,7 @@ class _RowReader:
     def is_payment(self, row: Row) -> bool:
         """Return False for a repeated header, and for a total or a note, which names no bank."""
         if row.error:
-            raise _bad_field_error(f"row {row.number}: {row.error}")
+            raise bad_field_error(f"row {row.number}: {row.error}")
         if list(row.cells) == list(self._header.cells):
             return False
         names_bank = any(self.get_cell(row, column) for column in ("payee", "counterparty"))
@@ -258,7 +257,7 @@ class _RowReader:
             try:
                 extra_cells = row.cells[len(self._header.cells) :]
                 if any(extra_cells) and not self._table.is_grid:
-                    raise _bad_field_error(
+                    raise bad_field_error(
                         "it has more cells than the header; quote amounts with commas"
                     )
                 if self._is_rejected(row):
@@ -267,15 +266,15 @@ class _RowReader:
                 time_text, date_text = self._get_time_cells(row)
                 time = parse_row_time(time_text, date_text, date_order)
                 if time.clock is None and not (has_timestamps and time_text):
-                    raise _bad_field_error("it has no time of day, such as 09:30:00")
+                    raise bad_field_error("it has no time of day, such as 09:30:00")
                 date_presence.add(time.value_date is not None)
                 if len(date_presence) > 1:
-                    raise _bad_field_error("either all rows or none must have a date")
+                    raise bad_field_error("either all rows or none must have a date")
                 if day is None or time.value_date in (None, day):
                     payments.append(self._parse_payment(row, asset, separator))
                     times.append(time)
             except Refused as error:
-                raise _bad_field_error(f"row {row.number}: {error.detail}") from None
+                raise bad_field_error(f"row {row.number}: {error.detail}") from None
         instants, warning = build_timeline(times, self._options.opens)
         if rejected_count:
             self.warnings.append(
@@ -296,7 +295,7 @@ class _RowReader:
         labels = sorted({self.get_cell(row, "date") for row in rows}) if is_day else []
         if labels and not any(map(DATE.search, labels)):
             if len(labels) > 1:
-                raise _bad_field_error(
+                raise bad_field_error(
                     f"the file has several days ({', '.join(map(repr, labels[:10]))}); export one, "
                     "or write them as dates and pass --date"
                 )
@@ -311,7 +310,7 @@ class _RowReader:
         try:
             return parse_result(self.get_cell(row, "status")) is PaymentResult.REFUSED
         except ValueError as error:
-            raise _bad_field_error(f"{error}, or ignore the column with --column status=") from None
+            raise bad_field_error(f"{error}, or ignore the column with --column status=") from None
 
     def _parse_payment(self, row: Row, asset: str, separator: DecimalSeparator) -> DayPayment:
         """Parse a row's banks, amount and priority. The caller fills in the time."""
@@ -335,17 +334,17 @@ class _RowReader:
             else:
                 payer, payee = counterparty, own_bank
         elif is_negative:
-            raise _bad_field_error("the amount is negative; swap the payer and the payee instead")
+            raise bad_field_error("the amount is negative; swap the payer and the payee instead")
         else:
             payer = self._register_bank(self.get_cell(row, "payer"))
             payee = self._register_bank(self.get_cell(row, "payee"))
         if payer == payee:
-            raise _bad_field_error(
+            raise bad_field_error(
                 "the payer and the payee are the same bank; remove internal transfers"
             )
         priority = _PRIORITIES.get(self.get_cell(row, "priority").casefold())
         if priority is None:
-            raise _bad_field_error(
+            raise bad_field_error(
                 f"the priority {self.get_cell(row, 'priority')!r} is not normal, high or urgent"
             )
         return DayPayment(0, payer, payee, parse_amount(amount_text, decimals), int(priority))
@@ -355,18 +354,18 @@ class _RowReader:
             return is_negative
         is_outgoing = _IS_OUTGOING.get(self.get_cell(row, "direction").casefold())
         if is_outgoing is None or (is_negative and not is_outgoing):
-            raise _bad_field_error(
+            raise bad_field_error(
                 "the direction must be in or out, and only out can have a negative amount"
             )
         return is_outgoing
 
     def _register_bank(self, name: str) -> int:
         if not name:
-            raise _bad_field_error("a bank's name is missing")
+            raise bad_field_error("a bank's name is missing")
         index = self._bank_indexes.setdefault(normalize_bank_name(name), len(self.banks))
         if index == len(self.banks):
             if index == BANKS_MAX:
-                raise _bad_field_error(
+                raise bad_field_error(
                     f"the file names more than {BANKS_MAX} banks; group the smallest ones"
                 )
             self.banks.append(name)
@@ -377,7 +376,3 @@ def _split_sign(text: str) -> tuple[str, bool]:
     """Return an amount without its sign, and whether it is negative."""
     match = _NEGATIVE.fullmatch(text)
     return (text.removeprefix("+"), False) if match is None else ("".join(match.groups("")), True)
-
-
-def _bad_field_error(detail: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, detail)

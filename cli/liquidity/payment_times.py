@@ -11,8 +11,7 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.wallet.tabular.clock_times import parse_zoned_time
 from tallystick.wallet.tabular.typed_times import DATE, DateOrder, parse_date
 
@@ -54,7 +53,7 @@ def _parse_date(text: str, order: DateOrder) -> date:
     except Refused as error:
         if error.facts.get("ambiguous"):
             detail = f"{text!r} may have the day or the month first; pass --date-order dmy or mdy"
-            raise Refused(RejectReason.BAD_FIELD, detail) from None
+            raise bad_field_error(detail) from None
         raise
 
 

@@ -14,7 +14,7 @@ from tallystick.contracts.aml.rules.fraud_score import R28
 from tallystick.contracts.aml.what_if import LimitSimulation, Verdict
 from tallystick.network.proofs.governance_records import Limit, latest_limits
 from tallystick.network.proofs.receipts import INTERIM_STATUSES
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
 from tallystick.services.books.index.certified_block import Block
@@ -90,9 +90,8 @@ def replay_limits(
     but not reported.
     """
     if any(limit.rule == R28 for limit in limits):
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            "a replay cannot evaluate fraud scores; remove fraud_score from the file",
+        raise bad_field_error(
+            "a replay cannot evaluate fraud scores; remove fraud_score from the file"
         )
     rules = group_limits(_merge_limits(latest_limits(history.limits()), limits).values())
     tested_tiers = {(limit.asset, limit.tier) for limit in limits}

@@ -28,6 +28,16 @@ class Refused(Exception):
         super().__init__(f"{reason.code}: {self.detail}")
 
 
+def bad_field_error(detail: str) -> Refused:
+    """Return the error for an invalid value in a transaction, a form or a file."""
+    return Refused(RejectReason.BAD_FIELD, detail)
+
+
+def bad_request_error(detail: str) -> Refused:
+    """Return the error for a request with an invalid parameter or body."""
+    return Refused(RejectReason.BAD_REQUEST, detail)
+
+
 class OperationalError(Exception):
     """A disk, network or system failure. The operation is retried, or the process stops."""
 

@@ -16,7 +16,7 @@ from typing import Final, TypeAlias
 
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Payment, Ruling, Subject
@@ -595,9 +595,8 @@ def parse_digest(payment: TxDigest | bytes | str) -> TxDigest:
         except ValueError:
             payment = b""
     if len(payment) != 32:
-        raise Refused(
-            RejectReason.BAD_FIELD,
+        raise bad_field_error(
             "identify a held payment by its digest (64 hex digits), as shown by `tallystick "
-            "holds list`",
+            "holds list`"
         )
     return TxDigest(payment)

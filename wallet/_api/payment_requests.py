@@ -17,7 +17,7 @@ from msgspec import structs
 
 from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.network.wire.bank_directory import Bank
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME
@@ -133,17 +133,13 @@ class PaymentRequestsMixin(WalletBase):
             else:
                 credential = badge or self._sign_own_credential(until_s)
             if credential.account != self.account:
-                raise Refused(
-                    RejectReason.BAD_FIELD,
-                    "the payee credential (badge) belongs to another account",
-                )
+                raise bad_field_error("the payee credential (badge) belongs to another account")
             if credential.until_s < until_s:
                 if until is not None:
                     credential_expiry = datetime.fromtimestamp(credential.until_s, UTC)
-                    raise Refused(
-                        RejectReason.BAD_FIELD,
+                    raise bad_field_error(
                         "the payee credential (badge) expires before the request would, at "
-                        f"{credential_expiry}; choose an earlier expiry for the request",
+                        f"{credential_expiry}; choose an earlier expiry for the request"
                     )
                 until_s = credential.until_s
             request = PaymentRequest(
@@ -301,7 +297,7 @@ class PaymentRequestsMixin(WalletBase):
             if isinstance(payment_request, PaymentRequest2) and (
                 error := find_terms_error(payment_request)
             ):
-                raise Refused(RejectReason.BAD_FIELD, error)
+                raise bad_field_error(error)
             return payment_request, check_request(
                 payment_request, self.banks, self.terms.chain, self.now_ms()
             )

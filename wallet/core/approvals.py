@@ -14,7 +14,7 @@ import msgspec
 from tallystick.network.proofs.hex_repr import format_repr
 from tallystick.network.wire import bounds
 from tallystick.network.wire.eip712 import Digester
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.keys import normalize_low_s, verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
@@ -157,10 +157,7 @@ def merge(one: Approval, other: Approval) -> Approval:
         NotSent: The approvals differ in their transaction, keys or threshold.
     """
     if (one.digest, one.keys, one.threshold) != (other.digest, other.keys, other.threshold):
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            "the two approval files have different transactions or approvers",
-        )
+        raise bad_field_error("the two approval files have different transactions or approvers")
     merged = one
     for key, signature in other.signatures:
         merged = add_signature(merged, key, signature)

@@ -11,8 +11,7 @@ from datetime import date, datetime, time, timedelta
 from typing import TYPE_CHECKING, Final
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.transactions.queues import (
     BusinessDay,
     date_from_number,
@@ -100,11 +99,11 @@ def business_days(
     last_date = date.max if last is None else _to_date(last)
     dates = list_business_dates(hours, first_date, last_date, closed_dates)
     if not dates:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"there is no business day from {first_date} to {last or 'any later date'}"
         )
     if last is not None and len(dates) > bounds.CALENDAR_DAYS_MAX:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days; end this one "
             f"on {dates[bounds.CALENDAR_DAYS_MAX - 1]}, and renew it before then"
         )
@@ -115,7 +114,7 @@ def business_days(
         for day in dates[: bounds.CALENDAR_DAYS_MAX]
     )
     if error := find_calendar_error(days):
-        raise _bad_field_error(error)
+        raise bad_field_error(error)
     return days
 
 
@@ -137,7 +136,7 @@ def merge_days(
     Raises `Refused` if one of `days` is outside that period, or if the result has too many days.
     """
     if outside_days := [day for day in days if not first <= date_from_number(day.date) <= last]:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"business day {date_from_number(outside_days[0].date)} is not within {first} to {last}"
         )
     retained_days = [
@@ -149,7 +148,7 @@ def merge_days(
             remedy = f"end the new period on {date_from_number(days[capacity - 1].date)}"
         else:
             remedy = "renew it nearer to its end"
-        raise _bad_field_error(
+        raise bad_field_error(
             f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, and "
             f"{len(retained_days)} outside the new period stay; {remedy}"
         )
@@ -165,10 +164,10 @@ def resolve_time_zone(name: str) -> "ZoneInfo":
     normalized_name = "/".join("_".join(part.split()) for part in normalized_name.split("/"))
     zone_keys = sorted(available_timezones() - {"localtime", "Factory"})
     if not zone_keys:
-        raise _bad_field_error("no time zone data is installed; install the tzdata package")
+        raise bad_field_error("no time zone data is installed; install the tzdata package")
     # These would be an hour off for half of the year. Etc/GMT+1 also has the opposite sign.
     if re.fullmatch(r"est|mst|(utc|gmt)?_?[-+−]_?0?[1-9].*", normalized_name):
-        raise _bad_field_error(
+        raise bad_field_error(
             f"{name!r} is not a known time zone but a fixed offset, which ignores daylight saving "
             "time; use an IANA name such as Europe/Berlin or America/New_York"
         )
@@ -179,7 +178,7 @@ def resolve_time_zone(name: str) -> "ZoneInfo":
     # Several matches are acceptable if they are aliases of one zone.
     if len({_sample_utc_offsets(zone) for zone in zones}) != 1:
         examples = " or ".join(matches or ("Europe/Berlin", "America/New_York"))
-        raise _bad_field_error(
+        raise bad_field_error(
             f"{name!r} is not a known time zone; use an IANA name such as {examples}"
         )
     return zones[0]
@@ -203,9 +202,5 @@ def _parse_weekday(name: str) -> int:
     prefix = name.strip().rstrip(".").casefold()
     matches = [number for number, weekday in enumerate(WEEKDAYS) if weekday.startswith(prefix)]
     if len(matches) != 1:
-        raise _bad_field_error(f"{name!r} is not a weekday such as Saturday or Sun")
+        raise bad_field_error(f"{name!r} is not a weekday such as Saturday or Sun")
     return matches[0]
-
-
-def _bad_field_error(detail: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, detail)

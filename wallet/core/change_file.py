@@ -20,7 +20,7 @@ from difflib import get_close_matches
 from types import MappingProxyType
 from typing import Any, Final, NoReturn, TypeVar
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.text_encoding import to_utf8
 
@@ -122,7 +122,7 @@ class Entry:
 
 def raise_line_error(line: int, message: str) -> NoReturn:
     """Raise `Refused(BAD_FIELD)`, prefixing the message with the line number unless `line` is 0."""
-    raise Refused(RejectReason.BAD_FIELD, f"line {line}: {message}" if line else message)
+    raise bad_field_error(f"line {line}: {message}" if line else message)
 
 
 def read_entries(content: bytes) -> tuple[Entry, ...]:

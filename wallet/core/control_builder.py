@@ -21,7 +21,7 @@ from tallystick.network.proofs.governance_records import (
 )
 from tallystick.network.wire import bounds
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
@@ -32,10 +32,7 @@ from tallystick.network.wire.transactions import (
     Seize,
 )
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.network.wire.transactions.controls import (
-    LimitSet,
-    RestrictionFlag,
-)
+from tallystick.network.wire.transactions.controls import LimitSet, RestrictionFlag
 from tallystick.wallet.core.tx_builder import ChangeParts, Terms, build_envelope, check_account
 from tallystick.wallet.errors import raises_sdk_errors
 
@@ -109,7 +106,7 @@ def build_link_customer(
     sorted_holders = tuple(sorted(set(holders)))
     if not 1 <= len(sorted_holders) <= bounds.CUSTOMER_ACCOUNTS_MAX:
         detail = f"link 1 to {bounds.CUSTOMER_ACCOUNTS_MAX} accounts, not {len(sorted_holders)}"
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     pseudonym = parse_hash(customer, "the pseudonym")
     return _validate_draft(LinkCustomer(*envelope, pseudonym, sorted_holders))
@@ -176,7 +173,7 @@ def build_seize_transaction(
     if holder == creditor:
         raise Refused(RejectReason.SAME_ACCOUNT)
     if cosigner == account:
-        raise Refused(RejectReason.BAD_FIELD, "the cosigner must not be the sending account")
+        raise bad_field_error("the cosigner must not be the sending account")
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     amount_minor = terms.minor(amount, asset)
     reference_hash = parse_hash(reference, "the reference")
@@ -212,12 +209,12 @@ def customer_pseudonym(key: bytes, customer_number: str) -> bytes:
     """
     if len(key) != CUSTOMER_KEY_BYTES:
         detail = f"the customer key must be {CUSTOMER_KEY_BYTES} bytes, got {len(key)}"
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
     text = unicodedata.normalize("NFKC", customer_number).casefold()
     # Drop separators (Unicode category Z) and control or format characters (category C).
     number = "".join(char for char in text if unicodedata.category(char)[0] not in "ZC")
     if not number:
-        raise Refused(RejectReason.BAD_FIELD, "the customer number is empty")
+        raise bad_field_error("the customer number is empty")
     return hmac.digest(key, b"tallystick/customer\0" + number.encode(), hashlib.sha256)
 
 
@@ -229,12 +226,12 @@ def parse_hash(value: bytes | str, name: str) -> bytes:
         except ValueError:
             value = b""
     if len(value) != 32:
-        raise Refused(RejectReason.BAD_FIELD, f"{name} must be 32 bytes or 64 hex digits")
+        raise bad_field_error(f"{name} must be 32 bytes or 64 hex digits")
     return value
 
 
 def _validate_draft(draft: T) -> T:
     error = draft.find_field_error()
     if error is not None:
-        raise Refused(RejectReason.BAD_FIELD, error)
+        raise bad_field_error(error)
     return cast("T", decode(encode(draft)))

@@ -26,7 +26,7 @@ from tallystick.network.proofs.payment_details import (
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
@@ -105,11 +105,11 @@ class Deal:
             NotSent: The terms are invalid.
         """
         if not isinstance(name, str):
-            raise _field_error(f"a deal's name must be text, not {describe_value_type(name)}")
+            raise bad_field_error(f"a deal's name must be text, not {describe_value_type(name)}")
         to_payment_id(name)  # raises unless the name is also a valid payment id
         refuse_card_numbers([name], "a deal's name")
         if not isinstance(settle_by, datetime):
-            raise _field_error(
+            raise bad_field_error(
                 f"settle_by must be a datetime, not {describe_value_type(settle_by)}, because "
                 "both sides must commit to the same deadline"
             )
@@ -137,7 +137,7 @@ class Deal:
             NotSent: The text is not a deal, or is incomplete or mistyped.
         """
         if not isinstance(text, str):
-            raise _field_error(f"expected a Deal or its text, not {describe_value_type(text)}")
+            raise bad_field_error(f"expected a Deal or its text, not {describe_value_type(text)}")
         fields = _TEXT.read(text)
         return Deal(fields.name, fields.legs, _ms_to_datetime(fields.settle_by_ms))
 
@@ -219,18 +219,18 @@ def _parse_legs(leg_terms: Iterable[LegTerms]) -> tuple[DealLeg, ...]:
     legs = sorted(map(_parse_leg, leg_terms), key=lambda leg: (leg.payer, leg.payee, leg.asset))
     check_leg_count(len(legs))
     if (payers := len({leg.payer for leg in legs})) != 2:
-        raise _field_error(f"exactly two accounts must pay in a deal, not {payers}")
+        raise bad_field_error(f"exactly two accounts must pay in a deal, not {payers}")
     if len({(leg.payee, leg.asset) for leg in legs}) < len(legs):
-        raise _field_error("an account receives the same asset in two legs; combine those legs")
+        raise bad_field_error("an account receives the same asset in two legs; combine those legs")
     return tuple(legs)
 
 
 def _parse_leg(terms: object) -> DealLeg:
     if not isinstance(terms, tuple | list) or len(terms) != 4:
-        raise _field_error("each leg must be a tuple of (payer, payee, amount, asset)")
+        raise bad_field_error("each leg must be a tuple of (payer, payee, amount, asset)")
     payer, payee, amount, asset = terms
     if not (isinstance(asset, str) and _ASSET.fullmatch(asset)):
-        raise _field_error(
+        raise bad_field_error(
             f"{asset!r} is not an asset code; a leg is (payer, payee, amount, asset)"
         )
     amount_text = f"{amount:f}" if isinstance(amount, Decimal) else str(amount)
@@ -261,7 +261,3 @@ def _describe_leg_differences(
 
 def _ms_to_datetime(time_ms: int) -> datetime:
     return _EPOCH + timedelta(milliseconds=time_ms)
-
-
-def _field_error(detail: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, detail)

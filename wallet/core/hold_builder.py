@@ -17,7 +17,7 @@ from tallystick.network.proofs.governance_records import (
     setting_digest,
 )
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
@@ -109,9 +109,7 @@ def build_hold_decision(
     The ledger rejects the decision if the creditor, asset or amount does not match the payment.
     """
     if len(payment) != 32:
-        raise Refused(
-            RejectReason.BAD_FIELD, f"the payment digest must be 32 bytes, got {len(payment)}"
-        )
+        raise bad_field_error(f"the payment digest must be 32 bytes, got {len(payment)}")
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     check_account("creditor", creditor)
     return validate_encoding(
@@ -151,11 +149,10 @@ def build_reviewer_appointment(
         thresholds.append(TwoAbove(asset, amount_minor))
     other_reviewers = set(deciders) - {account}
     if thresholds and not other_reviewers:
-        raise Refused(
-            RejectReason.BAD_FIELD,
+        raise bad_field_error(
             "dual approval requires at least one reviewer besides the bank's root account; "
             "otherwise payments above the threshold could not get a second approval and would "
-            "expire",
+            "expire"
         )
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms)
     reviewers = tuple(sorted(set(deciders)))
@@ -186,9 +183,7 @@ def build_attest_transaction(
     """
     maximum = _VALUE_MAX.get(subject, 1)
     if not 0 <= value <= maximum:
-        raise Refused(
-            RejectReason.BAD_FIELD, f"{subject.name} must be between 0 and {maximum}, not {value}"
-        )
+        raise bad_field_error(f"{subject.name} must be between 0 and {maximum}, not {value}")
     if valid_for_ms is None:
         valid_for_ms = max(terms.max_validity_ms - CLOCK_SKEW_MS, terms.max_validity_ms // 2)
     # Using the payment's digest as the id limits a service to one attestation per payment, even if

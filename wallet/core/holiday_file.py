@@ -11,16 +11,10 @@ from datetime import date, timedelta
 from typing import Final
 
 from tallystick.network.month_names import MONTH_NUMBERS
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.wallet.tabular.clock_times import normalize_typed_text
 from tallystick.wallet.tabular.rows import Row, Table, strip_cell
-from tallystick.wallet.tabular.typed_times import (
-    DATE,
-    DateOrder,
-    infer_date_order,
-    parse_date,
-)
+from tallystick.wallet.tabular.typed_times import DATE, DateOrder, infer_date_order, parse_date
 
 RANGE_DAYS_MAX: Final = 31
 """The longest range of holidays. A longer one is a mistyped date, or the period of a title."""
@@ -59,7 +53,7 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
     normalized_text = normalize_typed_text(text)
     matches = list(DATE.finditer(normalized_text))
     if not matches:
-        raise _field_error(f"{text!r} is not a date such as 2027-03-31")
+        raise bad_field_error(f"{text!r} is not a date such as 2027-03-31")
     days = [parse_date(match[0], order) for match in matches]
     prefix = normalized_text[: matches[0].start()]
     suffix = normalized_text[matches[-1].end() :]
@@ -77,7 +71,7 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
             prefix = prefix[: day_match.start()]
             is_range = bool(day_match[2])
     if not is_unambiguous or _has_unexplained_number(f"{prefix} | {suffix}", days):
-        raise _field_error(
+        raise bad_field_error(
             f"{text!r} may name more than one day: write one date such as 2027-03-24, or a range "
             "such as 2027-03-24 to 2027-03-26, and no other numbers"
         )
@@ -86,7 +80,7 @@ def parse_holidays(text: str, order: DateOrder = "") -> list[date]:
     start, end = days
     day_count = (end - start).days + 1
     if not 1 <= day_count <= RANGE_DAYS_MAX:
-        raise _field_error(
+        raise bad_field_error(
             f"the range {text!r} must ascend, and have at most {RANGE_DAYS_MAX} days"
         )
     return [start + timedelta(days=offset) for offset in range(day_count)]
@@ -133,7 +127,7 @@ def _read_table(table: Table, order: DateOrder, holidays: HolidayFile, sheet_pre
             continue
         try:
             if row.error or row.struck_cells:
-                raise _field_error(
+                raise bad_field_error(
                     row.error or "it is struck through: delete it, or remove the line"
                 )
             holidays.dates.update(parse_holidays(text, order))
@@ -174,7 +168,3 @@ def _has_unexplained_number(text: str, days: Sequence[date]) -> bool:
     text = _ORDINAL.sub(remove_ordinal, text)
     text = _MONTH_FIRST.sub(remove_known_date, text)
     return any(map(str.isdigit, text))
-
-
-def _field_error(detail: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, detail)

@@ -14,7 +14,7 @@ from msgspec import Struct
 from tallystick.network.proofs.payment_details import describe_value_type, to_account_id
 from tallystick.network.wire import bounds
 from tallystick.network.wire.digest import ZERO, Tag
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
@@ -89,7 +89,7 @@ def build_instruction(
         raise Refused(RejectReason.SAME_ACCOUNT)
     *_, valid_until_ms, _ = envelope
     if settle_by_ms and not now_ms < settle_by_ms <= valid_until_ms + bounds.PENDING_MS_MAX:
-        raise Refused(RejectReason.BAD_FIELD, BAD_DEADLINE)
+        raise bad_field_error(BAD_DEADLINE)
     draft = Instruction(
         *envelope,
         legs=tuple(legs),
@@ -101,7 +101,7 @@ def build_instruction(
         earliest_ms=earliest_ms,
     )
     if error := draft.find_field_error():
-        raise Refused(RejectReason.BAD_FIELD, error)
+        raise bad_field_error(error)
     return validate_encoding(draft)
 
 
@@ -181,18 +181,18 @@ def split_to_shares(terms: Terms, split: object, asset: str) -> tuple[Share, ...
     """Convert a split to shares in ascending order of account, whatever order it was given in."""
     if not isinstance(split, Mapping):
         detail = f"a split must map each payee's account to an amount, not be {describe_value_type(split)}"
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
     check_leg_count(len(split))
     amounts = {to_account_id(payee): terms.minor(amount, asset) for payee, amount in split.items()}
     if len(amounts) < len(split):
-        raise Refused(RejectReason.BAD_FIELD, "the split lists an account twice; combine them")
+        raise bad_field_error("the split lists an account twice; combine them")
     return tuple(Share(*pair) for pair in sorted(amounts.items()))
 
 
 def check_leg_count(count: int) -> None:
     if not 1 <= count <= bounds.LEGS_MAX:
         detail = f"a payment must have 1 to {bounds.LEGS_MAX} legs, not {count}"
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
 
 
 @raises_sdk_errors
@@ -203,4 +203,4 @@ def to_deadline_ms(until: object, now_ms: int) -> int:
     if isinstance(until, datetime):
         return max(1, round(until.timestamp() * 1_000))
     detail = f"a deadline must be a datetime or a timedelta, not {describe_value_type(until)}"
-    raise Refused(RejectReason.BAD_FIELD, detail)
+    raise bad_field_error(detail)

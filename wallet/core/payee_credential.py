@@ -16,7 +16,7 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.eip712 import Digester
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.keys import verify_spend_signature
@@ -109,9 +109,8 @@ def get_issuing_bank(banks: Banks, number: int) -> Bank:
     """Return the bank with id `number`. Raises `NotSent` if the directory has none."""
     if bank := banks.get(number):
         return bank
-    raise Refused(
-        RejectReason.BAD_FIELD,
-        f"the payee credential was issued by bank {number}, which is not on this network",
+    raise bad_field_error(
+        f"the payee credential was issued by bank {number}, which is not on this network"
     )
 
 
@@ -129,7 +128,7 @@ def check_name(name: object) -> str:
             f"the name must be 1 to {NAME_LENGTH_MAX} visible characters, without leading or "
             "trailing spaces"
         )
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
     return name
 
 
@@ -142,7 +141,7 @@ def check_payee_credential(badge: PayeeCredential, now_ms: int) -> None:
     check_name(badge.name)
     if badge.until_s * 1_000 < now_ms:
         detail = "the payee credential has expired; ask the payee for a new request"
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
 
 
 def has_enough_signatures(badge: PayeeCredential, root: RootKeys, digester: Digester) -> bool:
@@ -190,8 +189,7 @@ def merge_credential_signatures(first: PayeeCredential, second: PayeeCredential)
     fields differ.
     """
     if structs.replace(first, signatures=second.signatures) != second:
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            "cannot merge the signatures: the two payee credentials have different contents",
+        raise bad_field_error(
+            "cannot merge the signatures: the two payee credentials have different contents"
         )
     return structs.replace(first, signatures=tuple(sorted({*first.signatures, *second.signatures})))

@@ -15,9 +15,8 @@ from dataclasses import dataclass, replace
 from typing import Final, TypeAlias, TypeVar
 from unicodedata import normalize
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.core.payment_columns import (
     OPTIONAL,
     REQUIRED,
@@ -295,15 +294,15 @@ class _RowParser:
         text = self.cell_text(name)
         try:
             if len(text) > FIELD_LENGTH_MAX:
-                raise Refused(RejectReason.BAD_FIELD, f"longer than {FIELD_LENGTH_MAX} characters")
+                raise bad_field_error(f"longer than {FIELD_LENGTH_MAX} characters")
             if not text and name in REQUIRED:
-                raise Refused(RejectReason.BAD_FIELD, "is empty")
+                raise bad_field_error("is empty")
             if self.cell_kind(name) is Kind.FORMULA:
                 message = (
                     f"the formula {text!r} has no reliable result in the file: open the file in a "
                     "spreadsheet and save it"
                 )
-                raise Refused(RejectReason.BAD_FIELD, message)
+                raise bad_field_error(message)
             return parser(text)
         except Refused as error:
             self.record_error(name, error.detail)
@@ -333,7 +332,7 @@ def _parse_line(
             return _parse_account_cell(text)
         if default_payer is None:
             message = "no paying account: fill in the account column or pass --account"
-            raise Refused(RejectReason.BAD_FIELD, message)
+            raise bad_field_error(message)
         return default_payer
 
     def parse_creditor(text: str) -> AccountId:
@@ -381,7 +380,7 @@ def _parse_line(
 def _parse_account_cell(text: str) -> AccountId:
     if _SCIENTIFIC_NOTATION.fullmatch(text):
         message = f"a spreadsheet has shortened this account to {text!r}: {_FORMAT_AS_TEXT_HINT}"
-        raise Refused(RejectReason.BAD_FIELD, message)
+        raise bad_field_error(message)
     return parse_account(text)
 
 
@@ -401,20 +400,20 @@ def _parse_id_cell(text: str, kind: Kind | None) -> PaymentId:
             f"a spreadsheet has shortened this id to {text!r}, and its digits are lost: "
             f"{_FORMAT_AS_TEXT_HINT}"
         )
-        raise Refused(RejectReason.BAD_FIELD, message)
+        raise bad_field_error(message)
     if _FORMULA_ERROR.fullmatch(text):
-        raise Refused(RejectReason.BAD_FIELD, f"{text!r} is a spreadsheet error, not an id")
+        raise bad_field_error(f"{text!r} is a spreadsheet error, not an id")
     if kind is Kind.DATE:
         message = (
             f"a spreadsheet has converted this id to the date {text!r}: {_FORMAT_AS_TEXT_HINT}"
         )
-        raise Refused(RejectReason.BAD_FIELD, message)
+        raise bad_field_error(message)
     if kind is Kind.FORMATTED:
         message = (
             f"the cell contains the number {text} but displays it differently: "
             f"{_FORMAT_AS_TEXT_HINT} (a spreadsheet keeps {DIGITS_MAX} digits of a number)"
         )
-        raise Refused(RejectReason.BAD_FIELD, message)
+        raise bad_field_error(message)
     return parse_id(text)
 
 
@@ -439,7 +438,7 @@ def _parse_amount_cell(
             f"a spreadsheet has converted this amount to the date {text!r}: format the column as a "
             "number and enter it again"
         )
-        raise Refused(RejectReason.BAD_FIELD, message)
+        raise bad_field_error(message)
     if (number := row.cell_number("amount")) is not None:
         decimal_text = read_cell_amount(number, asset, decimals)
     else:

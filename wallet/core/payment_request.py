@@ -26,7 +26,7 @@ from tallystick.network.wire import bounds, money
 from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
@@ -187,11 +187,9 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
         """
         request = _TEXT.read(text)
         if not is_valid_name(request.reference):
-            raise Refused(
-                RejectReason.BAD_FIELD, "the request's reference contains invisible characters"
-            )
+            raise bad_field_error("the request's reference contains invisible characters")
         if isinstance(request, PaymentRequest2) and (error := find_terms_error(request)):
-            raise Refused(RejectReason.BAD_FIELD, error)
+            raise bad_field_error(error)
         return request
 
     @property
@@ -459,7 +457,7 @@ def check_request(request: PaymentRequest, banks: Banks, chain: int, now_ms: int
             "the request's creation time is in the future; check this machine's clock and the "
             "payee's"
         )
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
     # For an expired request, check the credential as of the expiry time, so that a later retry
     # still reports that the request is paid.
     check_payee_credential(request.badge, min(now_ms, request.until_ms))
@@ -481,7 +479,7 @@ def check_reference(text: object) -> str:
             f"the reference must be 1 to {REFERENCE_LENGTH_MAX} visible characters, without "
             "leading or trailing spaces"
         )
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
     refuse_card_numbers([text], "a reference")
     return text
 
@@ -498,14 +496,11 @@ def amount_to_pay(
     exponent = exponents.get(request.asset, money.asset_decimals(request.asset))
     chosen_minor = None if amount in (None, "") else to_minor_units(amount, exponent)
     if chosen_minor is None and not request.amount_minor:
-        raise Refused(
-            RejectReason.BAD_FIELD, "the request has no fixed amount; specify how much to pay"
-        )
+        raise bad_field_error("the request has no fixed amount; specify how much to pay")
     if chosen_minor is not None and request.amount_minor not in (0, chosen_minor):
         requested = money.format_amount(request.amount_minor, exponent)
-        raise Refused(
-            RejectReason.BAD_FIELD,
+        raise bad_field_error(
             f"the request asks for {requested} {request.asset}; pay exactly that amount, "
-            "or omit the amount",
+            "or omit the amount"
         )
     return chosen_minor or request.amount_minor

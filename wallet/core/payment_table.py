@@ -7,8 +7,7 @@ sheets were paid.
 from collections.abc import Sequence
 from typing import Final
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.wallet.core.payment_columns import REQUIRED, Header, find_header, has_payments
 from tallystick.wallet.tabular.csv_reader import read_text_tables
 from tallystick.wallet.tabular.ods_reader import is_ods_archive, read_ods_sheets
@@ -41,8 +40,8 @@ def select_payment_table(content: bytes, sheet: str = "") -> tuple[Table, Header
     if not candidates:
         has_rows = any(True for table in tables for _ in table.rows())
         if not has_rows:
-            raise _file_error("the file is empty: it must start with a header row")
-        raise _file_error(f"no header row with the columns {', '.join(REQUIRED)} was found")
+            raise bad_field_error("the file is empty: it must start with a header row")
+        raise bad_field_error(f"no header row with the columns {', '.join(REQUIRED)} was found")
     selected_table, selected_header = _select_best_header(candidates)
     if is_workbook and len(tables) > 1:
         _require_single_payment_sheet(tables, selected_table)
@@ -65,9 +64,9 @@ def read_tables(content: bytes, encoding: str = "") -> Sequence[Table]:
     or unreadable.
     """
     if len(content) > FILE_BYTES_MAX:
-        raise _file_error(f"the file is larger than {FILE_BYTES_MAX} bytes: split it")
+        raise bad_field_error(f"the file is larger than {FILE_BYTES_MAX} bytes: split it")
     if content.startswith(OLE_SIGNATURE):
-        raise _file_error(
+        raise bad_field_error(
             "the workbook is in the old .xls format or is password-protected: save it as "
             ".xlsx without a password, or as CSV"
         )
@@ -94,14 +93,14 @@ def _find_sheet(sheet: str, tables: Sequence[Table]) -> Table:
         if tables
         else "text files have no sheets"
     )
-    raise _file_error(f"there is no sheet {sheet!r}: {available}")
+    raise bad_field_error(f"there is no sheet {sheet!r}: {available}")
 
 
 def _require_single_payment_sheet(tables: Sequence[Table], selected: Table) -> None:
     """Raise `Refused` if any sheet other than `selected` also contains payments."""
     payment_sheets = [table for table in tables if table is selected or has_payments(table)]
     if len(payment_sheets) > 1:
-        raise _file_error(
+        raise bad_field_error(
             f"{len(payment_sheets)} sheets have payments, {_format_sheet_names(payment_sheets)}: choose one, such as "
             f"--sheet {payment_sheets[-1].name!r}"
         )
@@ -110,7 +109,3 @@ def _require_single_payment_sheet(tables: Sequence[Table], selected: Table) -> N
 def _format_sheet_names(tables: Sequence[Table]) -> str:
     names = ", ".join(repr(table.name) for table in tables[:SHEETS_NAMED_MAX])
     return names + ", …" * (len(tables) > SHEETS_NAMED_MAX)
-
-
-def _file_error(message: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, message)

@@ -14,7 +14,7 @@ from tallystick.network.proofs.business_calendar import (
     is_day_too_long,
 )
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ExtendDay, ManageQueue, Priority, SetCalendar
@@ -47,7 +47,7 @@ def parse_priority(value: object) -> Priority:
     if isinstance(value, str) and value.strip().upper() in Priority.__members__:
         return Priority[value.strip().upper()]
     detail = f"the priority must be normal, high or urgent, not {value!r}"
-    raise Refused(RejectReason.BAD_FIELD, detail)
+    raise bad_field_error(detail)
 
 
 @raises_sdk_errors
@@ -89,9 +89,9 @@ def set_calendar(
             f"a calendar can have at most {bounds.CALENDAR_DAYS_MAX} business days, not "
             f"{len(days)}; set a shorter period, and renew it before it runs out"
         )
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
     if error := find_calendar_error(days):
-        raise Refused(RejectReason.BAD_FIELD, error)
+        raise bad_field_error(error)
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms=None)
     return validate_encoding(SetCalendar(*envelope, asset, tuple(days), calendar_digest(current)))
 
@@ -136,9 +136,9 @@ def build_day_extension(
     """
     customer_delay_ms, interbank_delay_ms = delays_ms
     if interbank_delay_ms <= 0:
-        raise Refused(RejectReason.BAD_FIELD, "an extension must be a positive duration")
+        raise bad_field_error("an extension must be a positive duration")
     if cosigner == account:
-        raise Refused(RejectReason.BAD_FIELD, "the cosigner must not be the sending account")
+        raise bad_field_error("the cosigner must not be the sending account")
     draft = ExtendDay(
         *build_envelope(terms, account, id, now_ms, valid_for_ms=None),
         asset=asset,
@@ -149,7 +149,7 @@ def build_day_extension(
         cosigner=cosigner,
     )
     if error := draft.find_field_error():
-        raise Refused(RejectReason.BAD_FIELD, error)
+        raise bad_field_error(error)
     if apply_day_extension(calendar, draft, now_ms) is None:
         detail = (
             f"business day {date_from_number(day.date)} must close before the next day's "

@@ -7,8 +7,7 @@ from typing import Final, TypeAlias
 
 from tallystick.network.proofs.signing_limits import LimitUsage
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.transactions import SetSigningLimits, SigningLimit
 from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.core.tx_builder import Terms
@@ -59,15 +58,14 @@ def _is_pair(value: object) -> bool:
 def parse_signing_limits(amounts: LimitAmounts, terms: Terms) -> tuple[SigningLimit, ...]:
     """Convert decimal amounts to the limits of a transaction. Raises `Refused` or `NotSent`."""
     if len(amounts) > bounds.SIGNING_LIMITS_MAX:
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            f"an account can have signing limits in at most {bounds.SIGNING_LIMITS_MAX} assets",
+        raise bad_field_error(
+            f"an account can have signing limits in at most {bounds.SIGNING_LIMITS_MAX} assets"
         )
     limits = []
     for asset, pair in amounts.items():
         if not _is_pair(pair):
             detail = f"give two amounts for {asset}: per payment and per 24 hours"
-            raise Refused(RejectReason.BAD_FIELD, detail)
+            raise bad_field_error(detail)
         code = terms.known_asset(asset)
         per_payment, per_day = pair
         limits.append(

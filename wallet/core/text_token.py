@@ -15,7 +15,7 @@ from urllib.parse import unquote
 
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 
 T = TypeVar("T")
@@ -68,7 +68,7 @@ class TextTokenCodec(Generic[T]):
         match = self._pattern.search("".join(pieces))
         if match is None:
             detail = f"this is not {self.description}: it must begin with {self.scheme}:"
-            raise Refused(RejectReason.BAD_FIELD, detail)
+            raise bad_field_error(detail)
         # Any trailing words, such as an email sign-off, were joined to the text above. Try each
         # break as the end; the checksum identifies the right one.
         begin, end = match.span(1)
@@ -80,7 +80,7 @@ class TextTokenCodec(Generic[T]):
         detail = (
             f"a part of {self.description} is missing or mistyped: copy all of it, or scan it again"
         )
-        raise Refused(RejectReason.BAD_FIELD, detail)
+        raise bad_field_error(detail)
 
     def _decode_body(self, body: str) -> T | None:
         """Decode a base32 body, or return None if it is malformed or its checksum is wrong."""

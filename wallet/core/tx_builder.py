@@ -16,7 +16,7 @@ import msgspec
 from tallystick.network.proofs import payment_details
 from tallystick.network.wire import bounds, money
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, NodeId, ParticipantId, PaymentId
 from tallystick.network.wire.keys import is_valid_spend_key
@@ -179,11 +179,9 @@ def transfer(
     if account == creditor:
         raise Refused(RejectReason.SAME_ACCOUNT)
     if settle_by_ms != 0 and settle_by_ms < now_ms:
-        raise Refused(RejectReason.BAD_FIELD, "settle_by is in the past")
+        raise bad_field_error("settle_by is in the past")
     if settle_by_ms > bounds.TIME_MS_MAX:
-        raise Refused(
-            RejectReason.BAD_FIELD, "settle_by is out of range; expected Unix time in milliseconds"
-        )
+        raise bad_field_error("settle_by is out of range; expected Unix time in milliseconds")
     draft = Transfer(
         *envelope,
         creditor=creditor,
@@ -242,12 +240,11 @@ def build_open_account(
     envelope = build_envelope(terms, account, id, now_ms, valid_for_ms, payload_root)
     sorted_keys = validate_account_keys(keys, threshold)
     if not 0 <= tier <= 3:
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            "the account's tier (its customer verification level) must be between 0 and 3",
+        raise bad_field_error(
+            "the account's tier (its customer verification level) must be between 0 and 3"
         )
     if len(seed) != 16:
-        raise Refused(RejectReason.BAD_FIELD, "the seed for a new account must be 16 bytes")
+        raise bad_field_error("the seed for a new account must be 16 bytes")
     draft = OpenAccount(
         *envelope,
         keys=sorted_keys,
@@ -388,7 +385,7 @@ def build_protocol_upgrade(
 def _check_fields(draft: T) -> T:
     error = draft.find_field_error()
     if error is not None:
-        raise Refused(RejectReason.BAD_FIELD, error)
+        raise bad_field_error(error)
     return draft
 
 
@@ -464,23 +461,19 @@ def validate_account_keys(keys: Sequence[bytes], threshold: int) -> tuple[bytes,
     _check_key_types(keys)
     sorted_keys = tuple(sorted(set(keys)))
     if len(sorted_keys) != len(keys) or not 1 <= len(sorted_keys) <= bounds.SIGNATURES_MAX:
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            f"an account must have 1 to {bounds.SIGNATURES_MAX} distinct keys",
-        )
+        raise bad_field_error(f"an account must have 1 to {bounds.SIGNATURES_MAX} distinct keys")
     if not all(is_valid_spend_key(key) for key in sorted_keys):
         raise Refused(RejectReason.BAD_KEY)
     if not 1 <= threshold <= len(sorted_keys):
-        raise Refused(RejectReason.BAD_FIELD, "threshold must be between 1 and the number of keys")
+        raise bad_field_error("threshold must be between 1 and the number of keys")
     return sorted_keys
 
 
 def _check_key_types(keys: object) -> None:
     """Raise `Refused` with a hint unless `keys` is a sequence of `bytes` public keys."""
     if isinstance(keys, bytes | str) or not isinstance(keys, Sequence):
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            f"keys must be a list of public keys, not {payment_details.describe_value_type(keys)}",
+        raise bad_field_error(
+            f"keys must be a list of public keys, not {payment_details.describe_value_type(keys)}"
         )
     for key in keys:
         if isinstance(key, bytes):
@@ -498,7 +491,7 @@ def _check_key_types(keys: object) -> None:
 
 def check_account(field_name: str, account: bytes) -> None:
     if len(account) != 20:
-        raise Refused(RejectReason.BAD_FIELD, f"{field_name} must be 20 bytes, got {len(account)}")
+        raise bad_field_error(f"{field_name} must be 20 bytes, got {len(account)}")
 
 
 def build_envelope(
@@ -514,11 +507,9 @@ def build_envelope(
     """
     check_account("account", account)
     if len(id_) != 32:
-        raise Refused(RejectReason.BAD_FIELD, f"id must be 32 bytes, got {len(id_)}")
+        raise bad_field_error(f"id must be 32 bytes, got {len(id_)}")
     if len(payload_root) != 32:
-        raise Refused(
-            RejectReason.BAD_FIELD, f"payload_root must be 32 bytes, got {len(payload_root)}"
-        )
+        raise bad_field_error(f"payload_root must be 32 bytes, got {len(payload_root)}")
     until_ms = _compute_deadline_ms(terms, now_ms, valid_for_ms)
     return terms.chain, terms.lane, account, id_, until_ms, payload_root
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from tallystick.network.proofs.payment_details import describe_value_type
 from tallystick.network.proofs.payment_refs import encode_refund_reference, get_payment_reference
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
@@ -352,7 +352,7 @@ async def _fetch_position_entries(wallet: PayingWallet, height: int, index: int)
 def _get_payer_and_amount(wallet: PayingWallet, payment: Entry) -> tuple[AccountId, int]:
     """Return the account to refund and the received amount in minor units."""
     if payment.account != wallet.account or payment.counterparty is None or not payment.received:
-        raise Refused(RejectReason.BAD_FIELD, NOT_RECEIVED_MESSAGE)
+        raise bad_field_error(NOT_RECEIVED_MESSAGE)
     return payment.counterparty, wallet.terms.minor(payment.moved, payment.asset)
 
 
@@ -373,7 +373,7 @@ def _build_refund_labels(
     if payment_request is not None and payment_request.commitment == payment.request:
         return [refund_label(position, name, payment_request.secret), *unkeyed_labels]
     if payment_request is not None or not unkeyed_labels:
-        raise Refused(RejectReason.BAD_FIELD, REQUEST_REQUIRED_MESSAGE)
+        raise bad_field_error(REQUEST_REQUIRED_MESSAGE)
     return unkeyed_labels
 
 

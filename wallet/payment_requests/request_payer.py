@@ -19,7 +19,7 @@ from msgspec import structs
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Transaction
@@ -44,13 +44,7 @@ from tallystick.wallet.core.payment_request import (
     amount_to_pay,
     build_request_legs,
 )
-from tallystick.wallet.errors import (
-    Archived,
-    NotSent,
-    OutcomeUnknown,
-    Unreachable,
-    WalletError,
-)
+from tallystick.wallet.errors import Archived, NotSent, OutcomeUnknown, Unreachable, WalletError
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.reads.node_reader import Reader
@@ -133,10 +127,9 @@ async def pay_request(
     with convert_refusals():
         amount_minor = amount_to_pay(payment_request, amount, wallet.terms.exponents)
         if id_ is not None and not payment_request.several:
-            raise Refused(
-                RejectReason.BAD_FIELD,
+            raise bad_field_error(
                 "this payment request can be paid only once, so the wallet derives the "
-                "payment id from it; do not pass an id",
+                "payment id from it; do not pass an id"
             )
     random_id = token_hex(32) if payment_request.several and id_ is None else None
     idempotency_key = parse_or_generate_id(random_id or id_) if payment_request.several else b""

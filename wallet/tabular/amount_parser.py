@@ -10,8 +10,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 
 _GROUP_SEPARATORS: Final = " \u00a0\u2009\u202f'’"
 """Thousands separators used in Swiss, SI and other styles."""
@@ -111,7 +110,7 @@ def normalize_amount(
     """
     if _SCIENTIFIC_NOTATION.fullmatch(text):
         message = f"{text!r} is a number that a spreadsheet has shortened: write out all its digits"
-        raise Refused(RejectReason.BAD_FIELD, message)
+        raise bad_field_error(message)
     match = _AMOUNT_PATTERN.fullmatch(text)
     if match is None:
         return text
@@ -129,7 +128,7 @@ def normalize_amount(
             f"{text!r} may mean {as_integer} or {as_decimal}, and no other amount in the file "
             f"shows which: write {as_integer}.00 or {as_decimal[:-1]}"
         )
-        raise Refused(RejectReason.BAD_FIELD, message)
+        raise bad_field_error(message)
     whole, _, fraction = number.partition(mark)
     if _has_valid_digit_grouping(whole, mark) and (fraction.isdigit() or mark not in number):
         digits = "".join(filter(str.isdigit, whole))
@@ -140,7 +139,7 @@ def normalize_amount(
             f"{text!r} is inconsistent with {separator.text!r} in line {separator.line}, "
             f"which has a decimal {mark_names[mark]}"
         )
-        raise Refused(RejectReason.BAD_FIELD, f"{message}: use the same format for all amounts")
+        raise bad_field_error(f"{message}: use the same format for all amounts")
     return text
 
 
@@ -198,7 +197,6 @@ def check_currency_matches_asset(text: str, unit: str, asset: str) -> None:
         and unit.upper() != asset
         and asset not in _CURRENCIES_CASEFOLDED.get(unit.casefold(), ())
     ):
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            f"{text!r} includes the unit {unit!r}, but the asset is {asset}: write only the number",
+        raise bad_field_error(
+            f"{text!r} includes the unit {unit!r}, but the asset is {asset}: write only the number"
         )

@@ -8,8 +8,7 @@ place.
 from decimal import ROUND_HALF_UP, Context, Decimal
 from typing import Final
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.wallet.tabular.amount_parser import check_currency_matches_asset
 from tallystick.wallet.tabular.number_formats import DIGITS_MAX
 from tallystick.wallet.tabular.rows import Number
@@ -30,20 +29,20 @@ def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
     displayed = number.displayed
     payable_amount = _round_to_decimals(stored_amount, decimals)
     if payable_amount != _round_to_decimals(number.stored_value, decimals):
-        raise _field_error(
+        raise bad_field_error(
             f"the cell contains {number.stored_value:f}, but spreadsheets keep only {DIGITS_MAX} "
             "digits of a number: format the cell as text and enter the amount again"
         )
     hint = f"format the column as a number with {decimals} decimals, and check the amounts"
     if displayed.number is None:
         display_phrase = f"shows {displayed.text!r}" if displayed.text else "shows no number"
-        raise _field_error(f"the cell {display_phrase} but contains {stored_text}: {hint}")
+        raise bad_field_error(f"the cell {display_phrase} but contains {stored_text}: {hint}")
     check_currency_matches_asset(displayed.text, displayed.adjacent_text, asset)
     if displayed.number == payable_amount:
         return f"{payable_amount:f}"
     if displayed.number == stored_amount:  # the cell displays more decimals than the asset has
         return stored_text
-    raise _field_error(f"the cell shows {displayed.text} but contains {stored_text}: {hint}")
+    raise bad_field_error(f"the cell shows {displayed.text} but contains {stored_text}: {hint}")
 
 
 def _round_to_decimals(number: Decimal, decimals: int) -> Decimal:
@@ -53,7 +52,3 @@ def _round_to_decimals(number: Decimal, decimals: int) -> Decimal:
 def _format_trimmed(number: Decimal) -> str:
     text = f"{number:f}"
     return text.rstrip("0").rstrip(".") if "." in text else text
-
-
-def _field_error(message: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, message)

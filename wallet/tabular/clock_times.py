@@ -7,8 +7,7 @@ import unicodedata
 from datetime import UTC, timedelta, timezone
 from typing import Final
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 
 _TIME: Final = re.compile(
     r"(?P<hours>\d{1,2})(?:(?:(?P<mark>[:.]?)| ?h ?)(?P<minutes>[0-5]\d)"
@@ -45,7 +44,7 @@ def parse_time_of_day(text: str) -> timedelta:
         if is_valid and elapsed <= timedelta(days=1):
             return elapsed
     detail = f"{text!r} is not a time of day such as 07:00, 5:30 pm or 24:00"
-    raise Refused(RejectReason.BAD_FIELD, detail)
+    raise bad_field_error(detail)
 
 
 def parse_zoned_time(text: str) -> tuple[timedelta, timezone | None]:

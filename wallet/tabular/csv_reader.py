@@ -11,8 +11,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.wallet.tabular.code_pages import WESTERN
 from tallystick.wallet.tabular.rows import Row
 
@@ -140,7 +139,7 @@ def read_text_tables(content: bytes, encoding: str = "") -> list[TextTable]:
 
 
 def _too_many_lines_error() -> Refused:
-    return Refused(RejectReason.BAD_FIELD, f"the file has more than {LINES_MAX} lines: split it")
+    return bad_field_error(f"the file has more than {LINES_MAX} lines: split it")
 
 
 def _decode_text(content: bytes, encoding: str) -> str:
@@ -151,7 +150,7 @@ def _decode_text(content: bytes, encoding: str) -> str:
         message = f"line {line} is not valid {encoding}: specify another encoding"
     except (LookupError, ValueError):
         message = f"unknown encoding {encoding!r}: use a name such as windows-1250 or iso-8859-2"
-    raise Refused(RejectReason.BAD_FIELD, message)
+    raise bad_field_error(message)
 
 
 def detect_encoding(prefix: bytes) -> str:

@@ -10,7 +10,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from typing import Final, TypeAlias
 
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.clock_times import parse_zoned_time
 
@@ -37,7 +37,7 @@ def parse_timestamp_ms(text: str, localize: Localizer | None = None) -> int:
     if text.isascii() and text.isdigit():
         time_ms = int(text)
         if time_ms in _UNLIKELY_MS_RANGE:
-            raise _field_error(
+            raise bad_field_error(
                 f"{text!r} would be read as milliseconds, a time in January 1970: if it is a "
                 "date, write it like 2027-03-31"
             )
@@ -45,11 +45,11 @@ def parse_timestamp_ms(text: str, localize: Localizer | None = None) -> int:
         moment = parse_datetime(text)
         if moment.tzinfo is None:
             if localize is None:
-                raise _field_error(f"{text!r} has no UTC offset: add one, such as Z or +01:00")
+                raise bad_field_error(f"{text!r} has no UTC offset: add one, such as Z or +01:00")
             moment = localize(moment)
         time_ms = (moment - _EPOCH) // timedelta(milliseconds=1)
     if not 1 <= time_ms <= bounds.TIME_MS_MAX:
-        raise _field_error(f"{text!r} is out of range")
+        raise bad_field_error(f"{text!r} is out of range")
     return time_ms
 
 
@@ -68,7 +68,7 @@ def parse_datetime(text: str, default_time: time = _END_OF_DAY) -> datetime:
         time_of_day, zone = parse_zoned_time(time_parts[0])
         return datetime.combine(day, time(), zone) + time_of_day
     except (ValueError, OverflowError, Refused):
-        raise _field_error(f"{text!r} is not a time such as 2027-03-31T16:00:00Z") from None
+        raise bad_field_error(f"{text!r} is not a time such as 2027-03-31T16:00:00Z") from None
 
 
 def normalize_date(text: str) -> str:
@@ -93,7 +93,3 @@ def normalize_date(text: str) -> str:
         if month > 12:
             day, month = month, day
     return f"{year}-{month:02}-{day:02}"
-
-
-def _field_error(message: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, message)

@@ -10,8 +10,7 @@ from decimal import Decimal
 from typing import Final, Literal
 
 from tallystick.network.month_names import MONTH_NUMBERS
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.wallet.tabular.clock_times import normalize_typed_text, parse_zoned_time
 from tallystick.wallet.tabular.date_parser import normalize_date
 
@@ -48,11 +47,11 @@ def parse_date(text: str, order: DateOrder = "") -> date:
     normalized_text = normalize_typed_text(text)
     prefix, *suffixes = DATE.split(normalized_text)
     if len(suffixes) != 1 or any(map(str.isdigit, prefix)) or not _is_time_or_words(suffixes[0]):
-        raise _field_error(f"{text!r} is not one date such as 2027-03-31")
+        raise bad_field_error(f"{text!r} is not one date such as 2027-03-31")
     date_text = normalized_text[len(prefix) : len(normalized_text) - len(suffixes[0])]
     numbers = re.findall(r"\d+", date_text)
     if all(len(number) < 4 for number in numbers):
-        raise _field_error(f"{text!r} has a short year: write the date like 2027-03-31")
+        raise bad_field_error(f"{text!r} has a short year: write the date like 2027-03-31")
     months = [word for word in re.findall(r"[^\W\d]+", date_text) if word in MONTH_NUMBERS]
     if months:
         day_text, year_text = numbers[0], numbers[1]
@@ -71,7 +70,7 @@ def parse_date(text: str, order: DateOrder = "") -> date:
         day = date.min
     if day.year not in _YEARS:
         order_note = f" in the order {order}" if order else ""
-        raise _field_error(f"there is no date {text!r}{order_note}")
+        raise bad_field_error(f"there is no date {text!r}{order_note}")
     return day
 
 
@@ -103,7 +102,3 @@ def parse_duration(text: str) -> timedelta | None:
         Decimal((group or "0").replace(",", ".")) for group in match.groups()
     )
     return timedelta(seconds=int(hours * 3_600 + minutes * 60 + seconds))
-
-
-def _field_error(detail: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, detail)

@@ -13,8 +13,7 @@ from urllib.parse import unquote
 from xml.parsers.expat import ExpatError, ParserCreate
 from zipfile import BadZipFile, ZipFile, ZipInfo
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import Refused, bad_field_error
 
 UNPACKED_BYTES_MAX: Final = 128 * 1024 * 1024
 """Maximum total uncompressed size. A sheet with the maximum number of payments needs about half of
@@ -97,7 +96,7 @@ def open_workbook_archive(content: bytes) -> ZipFile:
 
 
 def workbook_error(message: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, message)
+    return bad_field_error(message)
 
 
 def invalid_workbook_error() -> Refused:

@@ -20,9 +20,8 @@ from tallystick.cli.wallet_support.output import (
     is_interactive,
     show_table,
 )
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.history.payees import Meant
 
@@ -49,11 +48,11 @@ class Directory:
             reason = (
                 f"{text!r} {match.fault}" if match and match.fault else _NO_ACCOUNT.format(text)
             )
-            raise Refused(RejectReason.BAD_FIELD, reason)
+            raise bad_field_error(reason)
         if match.account is None:
             candidates = " or ".join(payee.own or payee.party.account for payee in match.payees)
             message = f"{text!r} is ambiguous; specify one of {candidates}"
-            raise Refused(RejectReason.BAD_FIELD, message)
+            raise bad_field_error(message)
         return match.account
 
     @property

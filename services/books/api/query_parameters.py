@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 from aiohttp import web
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import (
     HEIGHT_MAX,
@@ -54,9 +54,11 @@ def read_query_params(request: web.Request, allowed: Collection[str]) -> dict[st
     for name, value in request.query.items():
         if name not in allowed:
             names = ", ".join(sorted(allowed)) or "none"
-            raise _bad_request(f"Unknown parameter {name[:40]!r}. Supported parameters: {names}.")
+            raise bad_request_error(
+                f"Unknown parameter {name[:40]!r}. Supported parameters: {names}."
+            )
         if name in params:
-            raise _bad_request(f"{name} appears more than once in the query.")
+            raise bad_request_error(f"{name} appears more than once in the query.")
         params[name] = value.strip()
     return {name: value for name, value in params.items() if value}
 
@@ -71,7 +73,7 @@ def parse_search_query(query: Mapping[str, str], zone: ZoneInfo) -> PaymentQuery
     """Parse the paging and filter parameters of a history or search request."""
     order = query.get("order", "newest")
     if order not in ("newest", "oldest"):
-        raise _bad_request("The parameter `order` must be `newest` or `oldest`.")
+        raise bad_request_error("The parameter `order` must be `newest` or `oldest`.")
     fields: dict[str, Any] = {"newest_first": order == "newest"}
     for name in ("after", "before"):
         if name in query:
@@ -107,7 +109,7 @@ def resolve_period_heights(
     period_forms = (("period",), ("since", "until"), ("first_height", "last_height"))
     used_forms = [names for names in period_forms if any(name in query for name in names)]
     if len(used_forms) > 1:
-        raise _bad_request(
+        raise bad_request_error(
             "Specify the period in only one way: with `period`, with `since` and `until`, or "
             "with `first_height` and `last_height`."
         )
@@ -121,7 +123,7 @@ def resolve_period_heights(
             return find_height_at(snapshot, start_ms - 1) + 1, latest_height
         end_ms = parse_time_parameter(query["until"], "until", zone)
         if end_ms < start_ms:
-            raise _bad_request("The parameter `until` must not be earlier than `since`.")
+            raise bad_request_error("The parameter `until` must not be earlier than `since`.")
         time_period = resolve_period(snapshot, start_ms, end_ms)
         return time_period.first_height, time_period.last_height
     first_height = parse_height_param(query.get("first_height", "1"), "first_height")
@@ -141,7 +143,7 @@ def parse_stream_position(text: str) -> Cursor:
 def parse_account_param(text: str, name: str = "account") -> bytes:
     match = _ACCOUNT_ID.fullmatch(text)
     if match is None:
-        raise _bad_request(f"{name} must be an account id of 40 hex digits.")
+        raise bad_request_error(f"{name} must be an account id of 40 hex digits.")
     return bytes.fromhex(match[2])
 
 
@@ -156,20 +158,20 @@ def decode_digest(text: str) -> bytes:
 
 def parse_digest_param(text: str, name: str) -> bytes:
     if not (digest := decode_digest(text)):
-        raise _bad_request(f"{name} must be 64 hex digits.")
+        raise bad_request_error(f"{name} must be 64 hex digits.")
     return digest
 
 
 def parse_height_param(text: str, name: str) -> int:
     height = parse_int_param(text, name)
     if height > HEIGHT_MAX:
-        raise _bad_request(f"{name} exceeds the maximum block height.")
+        raise bad_request_error(f"{name} exceeds the maximum block height.")
     return height
 
 
 def parse_int_param(text: str, name: str) -> int:
     if not _NUMBER.fullmatch(text):
-        raise _bad_request(f"{name} must be a whole number of up to 18 digits.")
+        raise bad_request_error(f"{name} must be a whole number of up to 18 digits.")
     return int(text)
 
 
@@ -190,7 +192,7 @@ def parse_time_parameter(text: str, name: str, zone: ZoneInfo) -> int:
             moment = moment.replace(tzinfo=zone)
         return round(moment.timestamp() * 1000)
     except (ValueError, OverflowError):
-        raise _bad_request(
+        raise bad_request_error(
             f"{name} must be a date such as 2026-12-23, a time such as 2026-12-23T08:00:00Z, "
             "or milliseconds since 1970."
         ) from None
@@ -205,9 +207,5 @@ def _parse_counterparty(text: str) -> bytes | int:
 
 def _parse_choice(text: str, name: str, choices: Mapping[str, Any]) -> Any:
     if text not in choices:
-        raise _bad_request(f"{name} must be one of {', '.join(choices)}.")
+        raise bad_request_error(f"{name} must be one of {', '.join(choices)}.")
     return choices[text]
-
-
-def _bad_request(message: str) -> Refused:
-    return Refused(RejectReason.BAD_REQUEST, message)

@@ -5,8 +5,7 @@ from typing import TypeVar
 from aiohttp import web
 from pydantic import BaseModel, ValidationError
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 
 M = TypeVar("M", bound=BaseModel)
 
@@ -20,4 +19,4 @@ async def parse_json_body(request: web.Request, model_type: type[M]) -> M:
     except ValidationError as error:
         first_error = error.errors(include_url=False, include_input=False)[0]
         location = ".".join(map(str, first_error["loc"])) or "request body"
-        raise Refused(RejectReason.BAD_REQUEST, f"{location}: {first_error['msg']}") from None
+        raise bad_request_error(f"{location}: {first_error['msg']}") from None

@@ -14,8 +14,7 @@ from zoneinfo import ZoneInfo
 
 from aiohttp import hdrs, web
 
-from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import OperationalError, Refused, bad_request_error
 from tallystick.server import bounds as common
 from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.api import bounds
@@ -67,9 +66,8 @@ def negotiate_csv_style(request: web.Request) -> CsvStyle:
     """
     decimal = request.query.get("decimal", "").strip()
     if decimal not in ("", "comma", "point"):
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "The parameter `decimal` (the decimal separator) must be `comma` or `point`.",
+        raise bad_request_error(
+            "The parameter `decimal` (the decimal separator) must be `comma` or `point`."
         )
     return choose_csv_style(request.headers.get(hdrs.ACCEPT_LANGUAGE, ""), decimal)
 
@@ -80,9 +78,7 @@ async def send_table(
     """Send a table as a download. The `format` parameter selects xlsx (the default) or csv."""
     export_format = request.query.get("format", "xlsx")
     if export_format not in CONTENT_TYPES:
-        raise Refused(
-            RejectReason.BAD_REQUEST, f"format must be one of {', '.join(CONTENT_TYPES)}."
-        )
+        raise bad_request_error(f"format must be one of {', '.join(CONTENT_TYPES)}.")
     style = negotiate_csv_style(request)
     headers = {
         hdrs.CONTENT_TYPE: CONTENT_TYPES[export_format],

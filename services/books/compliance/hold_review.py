@@ -13,7 +13,12 @@ import structlog
 from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
-from tallystick.network.wire.errors import OperationalError, Refused, require_present
+from tallystick.network.wire.errors import (
+    OperationalError,
+    Refused,
+    bad_field_error,
+    require_present,
+)
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
@@ -101,7 +106,7 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
     account_text = form.get("account", "").strip()
     ruling = RULINGS.get(form.get("verdict", ""))
     if ruling is None:
-        raise Refused(RejectReason.BAD_FIELD, "Choose a decision for this held payment.")
+        raise bad_field_error("Choose a decision for this held payment.")
     if ruling is Ruling.LET_GO and await page_request.load_payment_hits(case.digest):
         return await _render_case(page_request, _HIT_MESSAGE, 409, account_text)
     fraud_choice = _disposition_from_form(page_request, form, details)

@@ -4,15 +4,11 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.services.books import queries
 from tallystick.services.books.api import schemas, serializers
 from tallystick.services.books.api.dependencies import get_viewer, run_query
-from tallystick.services.books.api.query_parameters import (
-    parse_account_param,
-    parse_int_param,
-)
+from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
     ACCOUNT_REFUSALS,
@@ -49,7 +45,7 @@ async def list_governance_changes(request: web.Request) -> schemas.Changes:
     query = request[QUERY]
     kind = query.get("kind")
     if kind is not None and kind not in set(ChangeKind):
-        raise Refused(RejectReason.BAD_REQUEST, f"kind must be one of {', '.join(ChangeKind)}.")
+        raise bad_request_error(f"kind must be one of {', '.join(ChangeKind)}.")
     change_query = queries.ChangeQuery(
         kind=None if kind is None else ChangeKind(kind),
         asset=query["asset"].upper() if "asset" in query else None,

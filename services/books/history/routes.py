@@ -9,8 +9,7 @@ from urllib.parse import urlencode
 from aiohttp import hdrs, web
 from msgspec import structs
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.services.books import queries
 from tallystick.services.books.api import documents, schemas, serializers
@@ -83,7 +82,7 @@ async def list_accounts(request: web.Request) -> schemas.Accounts:
     after = parse_account_param(query["after"], "after") if "after" in query else None
     limit = parse_int_param(query.get("limit", str(_ACCOUNTS_LIMIT)), "limit")
     if not 1 <= limit <= queries.LIMIT_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {queries.LIMIT_MAX}.")
+        raise bad_request_error(f"limit must be between 1 and {queries.LIMIT_MAX}.")
     accounts, as_of = await read_as_viewer(request, queries.list_accounts, bank, after, limit)
     return schemas.Accounts.model_construct(
         accounts=[
@@ -120,7 +119,7 @@ async def get_balances(request: web.Request) -> schemas.Balances:
     zone = request.app[BOOKS].zone
     query = request[QUERY]
     if "height" in query and "time" in query:
-        raise Refused(RejectReason.BAD_REQUEST, "Specify either height or time, not both.")
+        raise bad_request_error("Specify either height or time, not both.")
 
     def read_balances(snapshot: ReadSnapshot, viewer: Viewer) -> schemas.Balances:
         height = snapshot.as_of.height

@@ -11,7 +11,7 @@ import structlog
 from aiohttp import web
 
 from tallystick.network.proofs.payment_refs import get_payment_reference
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.api.dependencies import run_query
@@ -95,7 +95,7 @@ async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
     try:
         draft = decode(bytes.fromhex(form.get("transaction", "")))
     except ValueError:
-        raise Refused(RejectReason.BAD_FIELD, "The form data is invalid.") from None
+        raise bad_field_error("The form data is invalid.") from None
     signer = recover_signer(form.get("signature", ""), actions.digester.digest(draft))
     view = await actions.prepare(draft, *signer, form.get("payee_credential", ""))
     await save_reference(page_request, draft, form.get("reference", ""))

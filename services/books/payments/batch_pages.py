@@ -16,9 +16,8 @@ from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.payment_events import own_legs
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.services.books.api.dependencies import run_query
@@ -130,7 +129,7 @@ async def prepare_file(page_request: PageRequest) -> web.StreamResponse:
             for number, id_text, raw in _FORM_LINES.decode(form.get("lines", ""))
         ]
     except (msgspec.DecodeError, ValueError):
-        raise Refused(RejectReason.BAD_FIELD, _INVALID_FORM) from None
+        raise bad_field_error(_INVALID_FORM) from None
     digester = actions.digester
     digests: list[bytes] = [digester.digest(line.transaction) for line in lines]
     options = batches.FileOptions(form.get("name", ""), again=True, new_payments="new" in form)
@@ -153,7 +152,7 @@ async def handle_batch_form(page_request: PageRequest) -> web.StreamResponse:
     try:
         digests = [bytes.fromhex(text) for text in form.get("approvals", "").split()]
     except ValueError:
-        raise Refused(RejectReason.BAD_FIELD, _INVALID_FORM) from None
+        raise bad_field_error(_INVALID_FORM) from None
     try:
         if "reason" in form:
             await batches.decline_batch(actions, batch, digests, form["reason"])
@@ -191,10 +190,10 @@ def _recover_signatures(
     """Return the one key that has signed each digest, and its signatures."""
     texts = form.get("signature", "").split()
     if len(texts) != len(digests) or any(len(digest) != 32 for digest in digests):
-        raise Refused(RejectReason.BAD_FIELD, _INVALID_FORM)
+        raise bad_field_error(_INVALID_FORM)
     signers = [recover_signer(text, digest) for text, digest in zip(texts, digests, strict=True)]
     if len({key for key, _ in signers}) != 1:
-        raise Refused(RejectReason.BAD_FIELD, "The signatures are invalid, or are for other terms.")
+        raise bad_field_error("The signatures are invalid, or are for other terms.")
     return signers[0][0], [signature for _, signature in signers]
 
 
@@ -221,7 +220,7 @@ def _parse_file(
 
 def _build_line(terms: Terms, line: Line, now_ms: int) -> batches.NewLine:
     if 0 < line.settle_by_ms <= now_ms:
-        raise Refused(RejectReason.BAD_FIELD, f"Line {line.number}: settle_by has passed.")
+        raise bad_field_error(f"Line {line.number}: settle_by has passed.")
     transfer = tx_builder.transfer(
         terms,
         account=line.account,

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 import structlog
 from aiohttp import web
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -107,7 +107,7 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
     except ValueError:
         draft = None
     if not isinstance(draft, Control) or not _BACK_URL_PATTERN.fullmatch(back_url):
-        raise Refused(RejectReason.BAD_FIELD, "The form has no transaction to sign. Start again.")
+        raise bad_field_error("The form has no transaction to sign. Start again.")
     _, signed_control = decode_signed_transaction(page_request, form, type(draft))
     subject = f"submitted {type(draft).__name__} {draft.id.hex()} from {back_url}"
     await page_request.record_decision(subject)

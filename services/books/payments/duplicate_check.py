@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
@@ -59,9 +59,8 @@ def choose_attempt_key(
         payment = find_payment_by_key(snapshot, viewer, payer, payment_id)
         if payment is None or payment.status not in (Status.REJECTED, Status.EXPIRED):
             return payment_id, payment
-    raise Refused(
-        RejectReason.BAD_FIELD,
-        "Too many attempts to send this payment were rejected. Start a new payment.",
+    raise bad_field_error(
+        "Too many attempts to send this payment were rejected. Start a new payment."
     )
 
 

@@ -22,7 +22,7 @@ from tallystick.network.proofs.payment_details import (
     to_payment_id,
 )
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError, Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Priority, Transaction, Transfer
@@ -427,7 +427,7 @@ def load_payment_form_options(
 def _build_transfer(terms: Terms, form_input: PaymentFormInput, now_ms: int) -> Transfer:
     """Build the unsigned transfer from the form. Raise `Refused` if a field is invalid."""
     if not form_input.payer or not form_input.payee:
-        raise Refused(RejectReason.BAD_FIELD, "Enter both the payer and the payee.")
+        raise bad_field_error("Enter both the payer and the payee.")
     asset = form_input.asset.upper()
     return tx_builder.transfer(
         terms,

@@ -12,8 +12,7 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.party_details import DETAIL_PARSERS
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.services.books.people import payee_directory
 from tallystick.services.books.people.payee_directory import DirectoryPayee
 from tallystick.services.books.web.browser_signatures import read_submit_form
@@ -89,7 +88,7 @@ async def remove_payee(page_request: PageRequest) -> web.StreamResponse:
     form = await read_submit_form(page_request)
     payee_id = form.get("id", "")
     if len(payee_id) != 32 or not set(payee_id) <= set("0123456789abcdef"):
-        raise Refused(RejectReason.BAD_REQUEST, "The payee ID is invalid.")
+        raise bad_request_error("The payee ID is invalid.")
     await payee_directory.remove_payee(
         page_request.pages.books,
         page_request.viewer,

@@ -14,7 +14,7 @@ from sqlalchemy import Connection, column, select, table
 from tallystick.network.party_details import DETAIL_PARSERS
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.bank_directory import Banks
-from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.errors import Refused, bad_field_error, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard_access import is_foreign_bank
@@ -178,12 +178,12 @@ def resolve_payee(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Party:
                 f"{text!r} matches several payees in your directory. Enter the account id or "
                 "the IBAN instead."
             )
-            raise Refused(RejectReason.BAD_FIELD, message) from None
+            raise bad_field_error(message) from None
         problem = (
             matches.error
             or "is neither an account id (40 hex digits) nor a payee in your directory"
         )
-        raise Refused(RejectReason.BAD_FIELD, f"{text!r} {problem}.") from None
+        raise bad_field_error(f"{text!r} {problem}.") from None
     party = load_parties_by_account(snapshot, [account]).get(account, Party(account, None, ""))
     return attach_payee_names(snapshot, viewer, {0: party})[0]
 

@@ -8,7 +8,7 @@ from typing import Annotated, Final
 from aiohttp import web
 from pydantic import Field, StringConstraints
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL
@@ -153,7 +153,7 @@ async def list_payees(request: web.Request) -> Payees:
     cursor = request.query.get("older_than")
     ended = request.query.get("ended", "false")
     if ended not in ("true", "false"):
-        raise Refused(RejectReason.BAD_REQUEST, "The parameter `ended` must be true or false.")
+        raise bad_request_error("The parameter `ended` must be true or false.")
     older_than = None if cursor is None else _parse_payee_id(cursor)
     viewer = get_viewer(request)
     entries = await run_query(
@@ -229,7 +229,7 @@ def _require_write_scopes(request: web.Request) -> None:
 
 def _parse_payee_id(text: str) -> bytes:
     if not _PAYEE_ID.fullmatch(text):
-        raise Refused(RejectReason.BAD_REQUEST, "A payee id must be 32 hex digits.")
+        raise bad_request_error("A payee id must be 32 hex digits.")
     return bytes.fromhex(text)
 
 

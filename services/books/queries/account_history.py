@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from sqlalchemy import ColumnElement
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import decode_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -166,7 +166,7 @@ def resolve_height(snapshot: ReadSnapshot, requested_height: int | None) -> int:
     if requested_height is None:
         return snapshot.as_of.height
     if requested_height < 0:
-        raise Refused(RejectReason.BAD_REQUEST, "The block height must not be negative.")
+        raise bad_request_error("The block height must not be negative.")
     if requested_height > snapshot.as_of.height:
         raise Refused(
             RejectReason.NOT_READY,

@@ -13,7 +13,7 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, Row, select
 
 from tallystick.common.time_units import DAY_MS
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Flow, RejectionCount, ThroughputInterval
@@ -195,9 +195,8 @@ def _period_conditions(
     `days_before` extends the period back by that many days.
     """
     if not 0 <= to_ms - from_ms <= DAYS_MAX * DAY_MS:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            f"The period for bank totals must be between 0 and {DAYS_MAX} days long.",
+        raise bad_request_error(
+            f"The period for bank totals must be between 0 and {DAYS_MAX} days long."
         )
     quarter = snapshot.tables.flows.c.quarter
     begin_ms = from_ms - days_before * DAY_MS

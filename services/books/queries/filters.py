@@ -10,7 +10,7 @@ from typing import Any, Final
 from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition
@@ -75,13 +75,13 @@ class PaymentQuery:
 
     def __post_init__(self) -> None:
         if not 1 <= self.limit <= LIMIT_MAX:
-            _raise_bad_request(f"limit must be between 1 and {LIMIT_MAX}, not {self.limit}.")
+            raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}, not {self.limit}.")
         for name in ("amount_min", "amount_max"):
             amount = getattr(self, name)
             if amount is not None and not 0 <= amount <= AMOUNT_MINOR_MAX:
-                _raise_bad_request(f"{name} is negative or larger than the maximum amount.")
+                raise bad_request_error(f"{name} is negative or larger than the maximum amount.")
         if isinstance(self.other, bytes) and len(self.other) != 20:
-            _raise_bad_request("The counterparty's account id must be 20 bytes long.")
+            raise bad_request_error("The counterparty's account id must be 20 bytes long.")
 
     @property
     def id_bytes(self) -> PaymentId | None:
@@ -102,7 +102,3 @@ class PaymentQuery:
         if cursor is None:
             return None
         return replace(self, before=cursor) if self.newest_first else replace(self, after=cursor)
-
-
-def _raise_bad_request(message: str) -> None:
-    raise Refused(RejectReason.BAD_REQUEST, message)

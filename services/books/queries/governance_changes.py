@@ -13,11 +13,10 @@ from typing import Final
 from sqlalchemy import literal_column, select
 
 from tallystick.network.proofs.governance_records import COMPLIANCE, GOVERNOR, latest_limits
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.money import asset_decimals
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, NewLimit
 from tallystick.services.books.database.cursor import INDEX_BITS, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -75,7 +74,7 @@ def list_governance_changes(
     read the account.
     """
     if not 1 <= query.limit <= CHANGES_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CHANGES_MAX}.")
+        raise bad_request_error(f"limit must be between 1 and {CHANGES_MAX}.")
     if query.account is not None:
         require_readable_account(snapshot, viewer, query.account)
     reader = _ChangeReader(snapshot, viewer, query)

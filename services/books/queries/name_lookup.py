@@ -6,7 +6,7 @@ from typing import Final
 
 from sqlalchemy import ColumnElement, Select, Table, bindparam, func, select
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -148,10 +148,7 @@ def lookup_asset_number(snapshot: ReadSnapshot, code: str) -> int:
     ).scalar()
     if number is None:
         known_codes = ", ".join(sorted(asset.code for asset in snapshot.genesis.assets)) or "none"
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            f"Unknown asset {code!r}. Assets on this network: {known_codes}.",
-        )
+        raise bad_request_error(f"Unknown asset {code!r}. Assets on this network: {known_codes}.")
     return number
 
 

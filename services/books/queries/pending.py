@@ -12,8 +12,7 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import ColumnElement, false, or_, select, true
 
 from tallystick.network.proofs.pending_records import PendingState, deal_key
-from tallystick.network.wire.errors import Refused, fail_invariant
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error, fail_invariant
 from tallystick.network.wire.transactions import Instruction, Leg, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
@@ -59,7 +58,7 @@ class PendingQuery:
 
     def __post_init__(self) -> None:
         if not 1 <= self.limit <= LIMIT_MAX:
-            raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
+            raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
 
 
 class PendingLeg(NamedTuple):

@@ -19,8 +19,7 @@ from tallystick.network.proofs.pending_events import (
 )
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.transactions import all_parties
 from tallystick.services.books.database.cursor import Cursor, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -57,7 +56,7 @@ def parse_event_kinds(names: Sequence[str]) -> frozenset[str]:
     kinds = frozenset(name.strip().lower() for name in names)
     if not kinds or not kinds.issubset(EVENT_KINDS):
         message = f"events must list one or more of: {', '.join(EVENT_KINDS)}."
-        raise Refused(RejectReason.BAD_REQUEST, message)
+        raise bad_request_error(message)
     return kinds
 
 

@@ -10,7 +10,7 @@ from typing import Final
 from sqlalchemy import func, select
 
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import (
     decode_position,
@@ -61,9 +61,8 @@ def fetch_statement_totals(
     """
     account_number = require_readable_account(snapshot, viewer, account)
     if not 1 <= first_height <= last_height + 1:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "Invalid block range: the first block must be at least 1 and not after the last block.",
+        raise bad_request_error(
+            "Invalid block range: the first block must be at least 1 and not after the last block."
         )
     resolve_height(snapshot, last_height)
     asset_filter = None if asset is None else lookup_asset_number(snapshot, asset)
@@ -155,10 +154,9 @@ def fetch_period_balance_curve(
     account_number = require_readable_account(snapshot, viewer, account)
     from_ms, to_ms = period.begin_ms, period.end_ms
     if not (1 <= points <= POINTS_MAX and from_ms < to_ms):
-        raise Refused(
-            RejectReason.BAD_REQUEST,
+        raise bad_request_error(
             f"A balance chart requires 1 to {POINTS_MAX} points and a start time before the "
-            "end time.",
+            "end time."
         )
     asset_id = lookup_asset_number(snapshot, asset)
     span = PositionSpan(

@@ -6,8 +6,7 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Table, and_, false, or_, select, true
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
@@ -30,7 +29,7 @@ class ControlQuery:
 
     def __post_init__(self) -> None:
         if not 1 <= self.limit <= LIMIT_MAX:
-            raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
+            raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
 
 
 def in_force_condition(snapshot: ReadSnapshot, table: Table) -> ColumnElement[bool]:

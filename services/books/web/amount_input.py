@@ -8,9 +8,8 @@ import re
 from typing import Final
 from unicodedata import decimal
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.money import format_amount, parse_amount
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.tabular.amount_parser import DecimalSeparator, normalize_amount
 
 _SIGNS: Final = "+-\N{MINUS SIGN} "
@@ -75,7 +74,7 @@ def normalize_typed_amount(text: str, asset: str, decimals: int) -> str:
             f"{text!r} is not a valid {asset} amount. Enter an amount such as "
             f"{format_amount(125_075, decimals)}."
         )
-        raise Refused(RejectReason.BAD_FIELD, message)
+        raise bad_field_error(message)
     ambiguous_match = _AMBIGUOUS.fullmatch(_to_ascii(text)) if decimals else None
     if ambiguous_match is not None:
         whole, fraction = ambiguous_match.groups()
@@ -83,5 +82,5 @@ def normalize_typed_amount(text: str, asset: str, decimals: int) -> str:
             f"{text!r} could mean {whole}{fraction} or {whole}.{fraction}. Enter all decimal "
             f"places, such as {candidates[-1]}."
         )
-        raise Refused(RejectReason.BAD_FIELD, message)
+        raise bad_field_error(message)
     return candidates[-1]

@@ -13,14 +13,10 @@ from msgspec import json
 from msgspec.structs import replace
 
 from tallystick.network.wire.eip712 import Digester, Domain, build_typed_data
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.keys import normalize_low_s
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import (
-    SUITE_SECP256K1_EIP712,
-    Transaction,
-    Witness,
-)
+from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Transaction, Witness
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.services.books.web.request_context import PageRequest
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
@@ -77,9 +73,9 @@ def decode_signed_transaction(
     try:
         draft = decode(bytes.fromhex(form.get("transaction", "")))
     except ValueError:
-        raise Refused(RejectReason.BAD_FIELD, "The form data is invalid.") from None
+        raise bad_field_error("The form data is invalid.") from None
     if not isinstance(draft, expected_type):
-        raise Refused(RejectReason.BAD_FIELD, "The signed transaction is of the wrong type.")
+        raise bad_field_error("The signed transaction is of the wrong type.")
     digester = Digester(_signing_domain(page_request))
     public_key, compact_signature = recover_signer(signature, digester.digest(draft))
     witness = Witness(SUITE_SECP256K1_EIP712, public_key, compact_signature)

@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 import structlog
 from aiohttp import hdrs, web
 
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError, Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import RETRY_AFTER_S
 from tallystick.server.http.middleware import MIDDLEWARE
@@ -135,12 +135,9 @@ class PageRequest:
         text = self.query_parameter("day")
         day = self.pages.zone.parse_day(text) if text else self.today
         if day is None:
-            raise Refused(
-                RejectReason.BAD_REQUEST,
-                f"{text!r} is not a valid date. Use the format 2026-12-23.",
-            )
+            raise bad_request_error(f"{text!r} is not a valid date. Use the format 2026-12-23.")
         if day.from_ms > self.now_ms:
-            raise Refused(RejectReason.BAD_REQUEST, f"{text} is in the future.")
+            raise bad_request_error(f"{text} is in the future.")
         return day
 
     async def run_query_for_day(

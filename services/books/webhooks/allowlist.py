@@ -14,8 +14,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from tallystick.common.address import HostPort, is_ip_address
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 
 URL_MAX: Final = 1_024
 HTTPS_PORT: Final = 443
@@ -45,22 +44,22 @@ def validate_webhook_url(url: str, allowlist: Sequence[str]) -> Target:
         host = (parts.hostname or "").rstrip(".")
         port = parts.port or HTTPS_PORT
     except ValueError:
-        raise _bad_field_error("the webhook URL is not a valid URL") from None
+        raise bad_field_error("the webhook URL is not a valid URL") from None
     if parts.scheme != "https" or parts.username or parts.password or parts.fragment:
-        raise _bad_field_error(
+        raise bad_field_error(
             "the webhook URL must start with https:// and must not contain credentials or a "
             "fragment"
         )
     if len(url) > URL_MAX or not url.isascii() or not url.isprintable() or " " in url:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"the webhook URL must be at most {URL_MAX} printable ASCII characters, without spaces"
         )
     if not (_HOST.fullmatch(host) or is_ip_address(host)):
-        raise _bad_field_error(f"{host!r} is not a valid host name")
+        raise bad_field_error(f"{host!r} is not a valid host name")
     host_port = _format_host_port(host, port)
     allowed_hosts = {entry.strip().lower() for entry in allowlist}
     if host not in allowed_hosts and host_port not in allowed_hosts:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"webhooks to {host_port} are not allowed; ask the operator to add it to "
             "`webhooks` in books.toml"
         )
@@ -81,7 +80,7 @@ async def resolve_allowed_addresses(
         ip = ipaddress.ip_address(address)
         ip = getattr(ip, "ipv4_mapped", None) or ip
         if not ip.is_global and _allowed_ips(allowlist).isdisjoint({str(ip), address}):
-            raise _bad_field_error(
+            raise bad_field_error(
                 f"{target.host} resolves to {address}, which is not a public address; to allow "
                 "it, also add that IP address to `webhooks`"
             )
@@ -108,7 +107,3 @@ def _allowed_ips(allowlist: Sequence[str]) -> set[str]:
 
 def _format_host_port(host: str, port: int) -> str:
     return str(HostPort(host, port))
-
-
-def _bad_field_error(message: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, message)

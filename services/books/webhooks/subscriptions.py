@@ -12,7 +12,7 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, Connection, Row, and_, delete, func, insert, select, update
 
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import decode_position, parse_position
 from tallystick.services.books.database.store.approval_events import read_last_event_number
@@ -333,10 +333,7 @@ def parse_event_id(text: str) -> tuple[int, int]:
         return int(match[1]), APPROVAL_SIDE
     position_text, _, side = text.rpartition("-")
     if side not in map(str, range(EVENT_NUMBER_MAX)) or "-" not in position_text:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "The parameter `after` must be an event id, such as 48210-17-0.",
-        )
+        raise bad_request_error("The parameter `after` must be an event id, such as 48210-17-0.")
     return parse_position(position_text).position, int(side)
 
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, Row, func, select, tuple_
 
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError, Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.cases.queries import find_pseudonyms, select_events
 from tallystick.services.books.compliance.cases.store import decrypt_event_texts, event_digest
@@ -94,7 +94,7 @@ def list_access_entries(
 ) -> PageOfAccessLog:
     """Return one page of an institution's log."""
     if not 1 <= filters.limit <= LIMIT_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
+        raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
     log = ACCESS_LOG.c
     query = select(ACCESS_LOG).where(log.institution == institution)
     if filters.user:
@@ -135,9 +135,7 @@ def verify_access_log_chain(
     """
     head_match = _HEAD.fullmatch(earlier_head.strip().lower())
     if earlier_head and head_match is None:
-        raise Refused(
-            RejectReason.BAD_REQUEST, "A head must be an entry number, a colon and 64 hex digits."
-        )
+        raise bad_request_error("A head must be an entry number, a colon and 64 hex digits.")
     head = _read_head(connection, institution)
     entry_count = int(head.partition(":")[0])
     error = _find_chain_error(connection, vault, institution, head)

@@ -7,12 +7,11 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Any, Final, NoReturn, assert_never
+from typing import Any, Final, assert_never
 
 from sqlalchemy import Connection, Row, select
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.text_checks import plain
 from tallystick.services.books.compliance.cases import hit_decisions, payment_decisions
 from tallystick.services.books.compliance.cases.filing import DEADLINE_MS, find_open_case
@@ -150,10 +149,10 @@ async def change_case(
         events = [event]
         if event.kind is EventKind.REOPENED:
             if case.closed_ms is None:
-                _raise_bad_field("The case is already open.")
+                raise bad_field_error("The case is already open.")
             _require_no_other_case(connection, case, accounts)
         elif case.closed_ms is not None and event.kind is not EventKind.NOTE:
-            _raise_bad_field("The case is closed. Reopen it first.")
+            raise bad_field_error("The case is closed. Reopen it first.")
         if event.kind is EventKind.DECIDED:
             _require_no_new_alert(connection, key, change.version)
             hit_decisions.require_hits_decided(connection, vault, key, CaseOutcome(event.value))
@@ -175,7 +174,7 @@ def _validate_freeze_choice(change: CaseChange) -> str:
     if change.no_freeze_reason is None:
         return ""
     if change.action is not CaseAction.CONFIRM_HIT:
-        _raise_bad_field("A reason not to freeze applies only when you confirm a hit.")
+        raise bad_field_error("A reason not to freeze applies only when you confirm a hit.")
     return _require_text(change.no_freeze_reason, "a reason for not freezing the accounts")
 
 
@@ -194,7 +193,7 @@ def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int
             text = _normalize_text(change.text)
             owner = change.owner.strip()
             if len(owner) > SUBJECT_MAX or not owner.isprintable() or owner == UNASSIGNED:
-                _raise_bad_field(
+                raise bad_field_error(
                     f"The owner must be a user name of up to {SUBJECT_MAX} characters."
                 )
             value = pseudonymize_subject(vault, owner) if owner else ""
@@ -202,12 +201,14 @@ def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int
         case CaseAction.SET_DEADLINE:
             deadline_ms = change.deadline_ms
             if deadline_ms is None or not now_ms < deadline_ms <= now_ms + DEADLINE_MS_MAX:
-                _raise_bad_field("The deadline must be in the future, and at most a year from now.")
+                raise bad_field_error(
+                    "The deadline must be in the future, and at most a year from now."
+                )
             text = _require_text(change.text, "a reason for changing the deadline")
             return replace(event, kind=EventKind.DEADLINE, value=str(deadline_ms), text=text)
         case CaseAction.DECIDE:
             if change.outcome is None:
-                _raise_bad_field("Choose an outcome for the case.")
+                raise bad_field_error("Choose an outcome for the case.")
             text = _require_text(change.text, "a reason for the decision")
             return replace(event, kind=EventKind.DECIDED, value=change.outcome.value, text=text)
         case CaseAction.REOPEN:
@@ -217,14 +218,14 @@ def _build_event(vault: Vault, officer: Officer, change: CaseChange, now_ms: int
             )
         case CaseAction.CLEAR_HIT | CaseAction.CONFIRM_HIT:
             if not change.alert:
-                _raise_bad_field("Specify the id of the sanctions alert.")
+                raise bad_field_error("Specify the id of the sanctions alert.")
             is_cleared = change.action is CaseAction.CLEAR_HIT
             kind = EventKind.HIT_CLEARED if is_cleared else EventKind.HIT_CONFIRMED
             text = _require_text(change.text, "a reason for the decision on the hit")
             return replace(event, kind=kind, alert=change.alert, text=text)
         case CaseAction.RETURN_PAYMENT | CaseAction.WAIVE_STEP:
             if not change.alert:
-                _raise_bad_field("Specify the id of the payment's alert.")
+                raise bad_field_error("Specify the id of the payment's alert.")
             text = _require_text(change.text, "a reason for the decision on the payment")
             kind = _PAYMENT_EVENTS[change.action]
             return replace(event, kind=kind, alert=change.alert, text=text)
@@ -239,7 +240,7 @@ def _require_no_other_case(
     is_same = CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person
     query = select(CASES.c.number).where(CASES.c.bank == case.bank, is_same)
     if other := connection.scalar(query.where(CASES.c.closed_ms.is_(None)).limit(1)):
-        _raise_bad_field(
+        raise bad_field_error(
             f"Case {other} is open for the same customer. Continue there, or close it first."
         )
 
@@ -250,12 +251,14 @@ def _require_no_new_alert(connection: Connection, key: CaseKey, version: int | N
         return
     is_new_alert = CASE_EVENTS.c.kind == EventKind.ALERT.value, CASE_EVENTS.c.number > version
     if connection.execute(select(CASE_EVENTS.c.number).where(key.events(), *is_new_alert)).first():
-        _raise_bad_field("A new alert was added after you loaded the case. Review it, then decide.")
+        raise bad_field_error(
+            "A new alert was added after you loaded the case. Review it, then decide."
+        )
 
 
 def _require_event_capacity(case: Row[Any]) -> None:
     if case.version >= EVENTS_MAX:
-        _raise_bad_field(
+        raise bad_field_error(
             f"The case has reached its limit of {EVENTS_MAX:,} events. Open a new case."
         )
 
@@ -263,17 +266,13 @@ def _require_event_capacity(case: Row[Any]) -> None:
 def _normalize_text(text: str) -> str:
     text = text.replace("\r\n", "\n").strip()
     if len(text) > TEXT_MAX:
-        _raise_bad_field(f"The text has {len(text):,} characters. Shorten it to {TEXT_MAX:,}.")
+        raise bad_field_error(f"The text has {len(text):,} characters. Shorten it to {TEXT_MAX:,}.")
     if "\0" in text:
-        _raise_bad_field("The text contains a NUL character. Remove it.")
+        raise bad_field_error("The text contains a NUL character. Remove it.")
     return text
 
 
 def _require_text(text: str, description: str) -> str:
     if not plain(text := _normalize_text(text)).strip():
-        _raise_bad_field(f"Enter {description}.")
+        raise bad_field_error(f"Enter {description}.")
     return text
-
-
-def _raise_bad_field(message: str) -> NoReturn:
-    raise Refused(RejectReason.BAD_FIELD, message)

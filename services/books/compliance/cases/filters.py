@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final, TypeVar
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
 from tallystick.services.books.compliance.alerts.store import AlertSource
@@ -62,13 +62,11 @@ def parse_enum_field(enum_type: type[E], fields: Mapping[str, str], name: str) -
     try:
         return enum_type(fields[name]) if fields.get(name) else None
     except ValueError:
-        raise Refused(
-            RejectReason.BAD_REQUEST, f"{name} must be one of {', '.join(enum_type)}."
-        ) from None
+        raise bad_request_error(f"{name} must be one of {', '.join(enum_type)}.") from None
 
 
 def _parse_user_field(fields: Mapping[str, str], name: str) -> str:
     user = fields.get(name, "")
     if not user.isprintable():
-        raise Refused(RejectReason.BAD_REQUEST, f"{name} must not contain control characters.")
+        raise bad_request_error(f"{name} must not contain control characters.")
     return user

@@ -1,12 +1,11 @@
 """The rules for clearing and confirming a hit, and for closing a case that has hits."""
 
 from dataclasses import replace
-from typing import NoReturn
 
 from sqlalchemy import Connection, select
 
 from tallystick.network.wire.bank_directory import Banks
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.alerts.store import (
     AlertSource,
@@ -51,13 +50,13 @@ def decide_hit(
         return [_approve_hit_clearance(connection, key.bank, hit, event)]
     should_freeze = not no_freeze_reason
     if not should_freeze and hit.freeze_state == "done":
-        _raise_bad_field("The accounts are already frozen. Lift that on their controls page.")
+        raise bad_field_error("The accounts are already frozen. Lift that on their controls page.")
     # Confirming a customer again repeats a completed freeze, for example for a newer account.
     may_freeze_again = hit.freeze_state == "done" and hit.party.role == "customer"
     target_states = ("due", "done") if should_freeze else ("declined",)
     is_repeated = hit.state == "confirmed" and hit.freeze_state in target_states
     if is_repeated and not (may_freeze_again or hit.first_approver):
-        _raise_bad_field("The hit is already confirmed.")
+        raise bad_field_error("The hit is already confirmed.")
     confirm_hit(connection, key.bank, hit.id.hex(), event.time_ms, freeze=should_freeze)
     if should_freeze:
         return [event]
@@ -70,11 +69,11 @@ def require_hits_decided(
     """Refuse to close a case that has an undecided hit, or whose hits contradict the outcome."""
     states = {hit.state for hit in _load_case_hits(connection, vault, key).values()}
     if "open" in states:
-        _raise_bad_field("Clear or confirm every sanctions hit before you close the case.")
+        raise bad_field_error("Clear or confirm every sanctions hit before you close the case.")
     if outcome is CaseOutcome.SANCTIONS_MATCH and "confirmed" not in states:
-        _raise_bad_field("This case has no confirmed hit. Choose another outcome.")
+        raise bad_field_error("This case has no confirmed hit. Choose another outcome.")
     if outcome is CaseOutcome.FALSE_POSITIVE and "confirmed" in states:
-        _raise_bad_field("This case has a confirmed hit. Clear it, or choose another outcome.")
+        raise bad_field_error("This case has a confirmed hit. Clear it, or choose another outcome.")
 
 
 def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) -> None:
@@ -85,14 +84,14 @@ def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) 
         if hit.freeze_state == "lift" and refusal:
             accounts = freezes.list_accounts_to_freeze(snapshot, vault, key.bank, hit)
             if freezes.list_unfrozen_accounts(snapshot, key.bank, accounts) != accounts:
-                _raise_bad_field(
+                raise bad_field_error(
                     f"The freeze of a cleared hit is not lifted.{refusal} Lift it on the account's "
                     "controls page."
                 )
         if hit.state == "confirmed" and hit.freeze_state not in ("done", "declined"):
             accounts = freezes.list_accounts_to_freeze(snapshot, vault, key.bank, hit)
             if unfrozen := freezes.list_unfrozen_accounts(snapshot, key.bank, accounts):
-                _raise_bad_field(
+                raise bad_field_error(
                     f"Account {unfrozen[0].hex()} has a confirmed hit and is not frozen yet."
                     f"{refusal} Wait for the fraud service, stop the account's debits on its "
                     "controls page, or confirm the hit with a reason not to freeze."
@@ -103,10 +102,12 @@ def _approve_hit_clearance(
     connection: Connection, bank: int, hit: Hit, event: NewEvent
 ) -> NewEvent:
     if hit.state == "cleared":
-        _raise_bad_field("The hit is already cleared.")
+        raise bad_field_error("The hit is already cleared.")
     if requires_dual_approval_to_clear(connection, bank):
         if hit.first_approver == event.author:
-            _raise_bad_field("You have already approved clearing. A second officer must clear it.")
+            raise bad_field_error(
+                "You have already approved clearing. A second officer must clear it."
+            )
         if hit.first_approver is None:
             record_first_approval(connection, hit.id, event.author or "")
             return replace(event, kind=EventKind.CLEAR_APPROVED)
@@ -127,7 +128,3 @@ def _load_case_hits(connection: Connection, vault: Vault, key: CaseKey) -> dict[
     }
     hits = {hit.id: hit for hit in load_hits(connection, vault, key.bank, set(hit_ids.values()))}
     return {alert: hits[hit_id] for alert, hit_id in hit_ids.items() if hit_id in hits}
-
-
-def _raise_bad_field(message: str) -> NoReturn:
-    raise Refused(RejectReason.BAD_FIELD, message)

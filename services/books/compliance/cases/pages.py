@@ -6,7 +6,7 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
 from tallystick.services.books.compliance.cases.actions import (
@@ -208,7 +208,7 @@ def _parse_case_change(
 ) -> CaseChange:
     action = parse_enum_field(CaseAction, form, "action")
     if action is None:
-        raise Refused(RejectReason.BAD_REQUEST, "The form does not say what to do with the case.")
+        raise bad_request_error("The form does not say what to do with the case.")
     declines_freeze = action is CaseAction.CONFIRM_HIT and form.get("freeze") == "no"
     case_change = CaseChange(
         action,
@@ -226,7 +226,5 @@ def _parse_case_change(
 def _parse_day(page_request: PageRequest, text: str) -> Day | None:
     day = page_request.pages.zone.parse_day(text)
     if text and day is None:
-        raise Refused(
-            RejectReason.BAD_REQUEST, f"{text!r} is not a valid date. Use the format 2026-12-23."
-        )
+        raise bad_request_error(f"{text!r} is not a valid date. Use the format 2026-12-23.")
     return day

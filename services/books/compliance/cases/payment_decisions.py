@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.cases.payment_enforcement import Enforcement
 from tallystick.services.books.compliance.cases.stopped_payment_queries import read_case_enforcement
@@ -28,10 +28,9 @@ def require_payments_enforced(snapshot: ReadSnapshot, key: CaseKey) -> None:
         payment = enforcement.payment
         step = enforcement.describe_outstanding_step()
         if step and not payment.is_waived and "open" not in enforcement.hits.values():
-            raise Refused(
-                RejectReason.BAD_FIELD,
+            raise bad_field_error(
                 f"Payment {payment.digest.hex()[:12]} keeps the case open. {step} "
-                "To close the case without this step, waive it with a reason.",
+                "To close the case without this step, waive it with a reason."
             )
 
 
@@ -53,7 +52,7 @@ def decide_payment(connection: Connection, enforcement: Enforcement, event: NewE
     hits = load_payment_hit_states(connection, payment)
     is_return = event.kind is EventKind.RETURN_ORDERED
     if error := _find_error(replace(enforcement, payment=payment, hits=hits), is_return):
-        raise Refused(RejectReason.BAD_FIELD, error)
+        raise bad_field_error(error)
     action = "return" if is_return else "waive"
     if requires_dual_approval_to_clear(connection, payment.bank):
         if payment.approved_action != action:
@@ -61,9 +60,7 @@ def decide_payment(connection: Connection, enforcement: Enforcement, event: NewE
             kind = EventKind.RETURN_APPROVED if is_return else EventKind.WAIVER_APPROVED
             return replace(event, kind=kind)
         if payment.first_approver == event.author:
-            raise Refused(
-                RejectReason.BAD_FIELD, "You have already approved this. A second officer must too."
-            )
+            raise bad_field_error("You have already approved this. A second officer must too.")
     changes = {"state": "returning", "refusal": ""} if is_return else {}
     is_updated = update_payment(
         connection,
@@ -75,7 +72,7 @@ def decide_payment(connection: Connection, enforcement: Enforcement, event: NewE
         **changes,
     )
     if not is_updated:
-        raise Refused(RejectReason.BAD_FIELD, "The payment has just changed. Check it again.")
+        raise bad_field_error("The payment has just changed. Check it again.")
     return event
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, Row, Select, func, or_, select, tuple_
 
-from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.errors import Refused, bad_request_error, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.alerts.store import (
     AlertDetails,
@@ -115,7 +115,7 @@ def list_customer_accounts(snapshot: ReadSnapshot, account: bytes) -> tuple[byte
 def list_cases(snapshot: ReadSnapshot, officer: Officer, query: CaseQuery, now_ms: int) -> CaseList:
     """Return one page of the bank's cases. Raises `Refused(BAD_REQUEST)` for an invalid query."""
     if not 1 <= query.limit <= LIMIT_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
+        raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
     cases = CASES.c
     by_deadline = query.state in ("open", "overdue")
     statement = select(CASES).where(
@@ -124,9 +124,7 @@ def list_cases(snapshot: ReadSnapshot, officer: Officer, query: CaseQuery, now_m
     total = snapshot.connection.scalar(statement.with_only_columns(func.count(cases.number))) or 0
     if query.cursor:
         if (cursor := _CURSOR_PATTERN.fullmatch(query.cursor)) is None:
-            raise Refused(
-                RejectReason.BAD_REQUEST, "Invalid cursor. Use the value of `next` from a page."
-            )
+            raise bad_request_error("Invalid cursor. Use the value of `next` from a page.")
         deadline_ms, number = map(int, cursor.groups())
         after_cursor = or_(
             cases.deadline_ms > deadline_ms,
@@ -377,7 +375,7 @@ def _build_filter_conditions(
         "all": [],
     }
     if query.state not in state_conditions:
-        raise Refused(RejectReason.BAD_REQUEST, f"state must be one of {', '.join(STATES)}.")
+        raise bad_request_error(f"state must be one of {', '.join(STATES)}.")
     conditions = state_conditions[query.state]
     alerts = select(ALERTS.c.case_number).where(ALERTS.c.bank == cases.bank)
     alerts = alerts.where(ALERTS.c.case_number == cases.number)

@@ -8,7 +8,7 @@ import asyncio
 from base64 import b64decode
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import NamedTuple, NoReturn
+from typing import NamedTuple
 
 from msgspec import Struct, json, msgpack
 from sqlalchemy import Connection, select
@@ -17,7 +17,7 @@ from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.eip712 import Digester, Domain
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
@@ -190,23 +190,21 @@ def _check_accounts(
     parties = load_parties_by_account(snapshot, accounts)
     for account in accounts:
         if account not in parties or parties[account].participant != officer.bank:
-            _raise_bad_field(f"Your bank has no account {account.hex()}.")
+            raise bad_field_error(f"Your bank has no account {account.hex()}.")
     if accounts.sender == accounts.cosigner:
-        _raise_bad_field("A seizure needs two reviewers. Choose another account as the cosigner.")
+        raise bad_field_error(
+            "A seizure needs two reviewers. Choose another account as the cosigner."
+        )
     query = ControlQuery(account=accounts.creditor, limit=LIMIT_MAX)
     restrictions = list_active_restrictions(snapshot, officer.viewer, query).lines
     if accounts.creditor == blocked.account:
-        _raise_bad_field("The blocked account must differ from the customer's account.")
+        raise bad_field_error("The blocked account must differ from the customer's account.")
     if not any(restriction.flags & STOPS_DEBITS for restriction in restrictions):
-        _raise_bad_field(
+        raise bad_field_error(
             "The blocked account's debits are not stopped. Stop them on its controls page."
         )
     is_binding = find_binding_orders_position(snapshot.connection, snapshot.tables) is not None
     if is_binding and find_customer(snapshot, officer.viewer, accounts.creditor) is not None:
-        _raise_bad_field(
+        raise bad_field_error(
             "That account is linked to a customer. Choose one of your bank's own accounts."
         )
-
-
-def _raise_bad_field(message: str) -> NoReturn:
-    raise Refused(RejectReason.BAD_FIELD, message)

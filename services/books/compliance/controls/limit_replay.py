@@ -27,7 +27,7 @@ from tallystick.contracts.aml.what_if import (
 from tallystick.network.proofs.governance_records import apply_limit_changes, latest_limits
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy
 from tallystick.network.wire.transactions.controls import LimitSet
@@ -247,14 +247,14 @@ def _validate_replay_request(
             "This token can replay only its own bank's or the network's changes.",
         )
     if change.for_bank and bank is None:
-        raise Refused(RejectReason.BAD_REQUEST, "The account that sends the change does not exist.")
+        raise bad_request_error("The account that sends the change does not exist.")
     if not 1 <= days <= DAYS_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"days must be between 1 and {DAYS_MAX}.")
+        raise bad_request_error(f"days must be between 1 and {DAYS_MAX}.")
     for limit_set in change.limit_sets:
         for row in limit_set.rows:
             if error := find_row_error(row):
                 message = f"The change has an invalid limit row: {error}."
-                raise Refused(RejectReason.BAD_REQUEST, message)
+                raise bad_request_error(message)
     return bank
 
 

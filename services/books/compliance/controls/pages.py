@@ -14,7 +14,7 @@ from aiohttp import web
 from tallystick.contracts.aml.explanations import format_restrictions
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.network.proofs.payment_details import parse_account
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import LimitRow, Period, RestrictionFlag
@@ -134,7 +134,7 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
         if freed_amounts:
             effect += f" Frees {' and '.join(freed_amounts)}."
     if whole_customer and controls.customer is None:
-        raise Refused(RejectReason.BAD_FIELD, "This account is not linked to a customer.")
+        raise bad_field_error("This account is not linked to a customer.")
     draft = control_builder.build_restrict_transaction(
         page_request.terms,
         account=parse_account(form.get("signer", "")),
@@ -167,13 +167,12 @@ def _find_restrictions_to_lift(
         if form.get("lift") == f"{scope}:{entry.reference.hex()}" and not entry.by_authority:
             restrictions.append(entry)
     if not restrictions:
-        raise Refused(
-            RejectReason.BAD_FIELD,
+        raise bad_field_error(
             "Your bank has no such restriction in force. Only the freeze authority can lift an "
-            "order.",
+            "order."
         )
     if restrictions[0].reference in controls.uncleared:
-        raise Refused(RejectReason.BAD_FIELD, "Clear the screening hit in its case first.")
+        raise bad_field_error("Clear the screening hit in its case first.")
     return restrictions
 
 

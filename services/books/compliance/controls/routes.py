@@ -8,8 +8,7 @@ from msgspec.structs import asdict
 
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.network.proofs.aml_findings import DECISIONS
-from tallystick.network.wire.errors import Refused, require_present
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import Refused, bad_request_error, require_present
 from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import LimitRow, Period
@@ -200,7 +199,7 @@ def _decode_change(text: str) -> ChangePolicy:
         return ChangePolicy(**asdict(change), for_bank=False, limit_sets=())
     if not isinstance(change, ChangePolicy):
         detail = "change must be an encoded Change or ChangePolicy, in hex."
-        raise Refused(RejectReason.BAD_REQUEST, detail)
+        raise bad_request_error(detail)
     return change
 
 

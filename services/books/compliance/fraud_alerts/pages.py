@@ -8,8 +8,7 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.services.books.compliance.fraud_alerts.dispositions import (
     may_record_disposition,
     record_disposition,
@@ -100,7 +99,7 @@ async def submit_disposition(page_request: PageRequest) -> web.StreamResponse:
     position = parse_position(page_request.request.match_info["place"])
     form = await page_request.read_form()
     if form.get("fraud") not in FRAUD_CHOICES:
-        raise Refused(RejectReason.BAD_FIELD, "Choose whether the payment was fraud.")
+        raise bad_field_error("Choose whether the payment was fraud.")
     await save_user_disposition(page_request, position, is_fraud=FRAUD_CHOICES[form["fraud"]])
     return_path = safe_redirect_path(form.get("back", f"/payments/{position}"))
     return redirect(f"{return_path}#noticed")

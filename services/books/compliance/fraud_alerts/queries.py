@@ -13,7 +13,7 @@ import msgspec
 from sqlalchemy import ColumnElement, Connection, and_, func, or_, select, true
 
 from tallystick.network.proofs.receipts import Cause
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.fraud_alerts.views import (
     FraudAlertView,
@@ -93,7 +93,7 @@ def query_fraud_alerts(
 ) -> Page[FraudAlertView]:
     """Return one page of the high-score fraud alerts that the viewer may see."""
     if not 1 <= alert_query.limit <= LIMIT_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {LIMIT_MAX}.")
+        raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
     if not _can_read_fraud_alerts(snapshot, viewer):
         return Page((), snapshot.as_of, None)
     position = NOTICES.c.position

@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 from aiohttp import web
 from pydantic import StrictBool
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.server.http.middleware import PRINCIPAL
@@ -126,7 +126,7 @@ async def put_disposition(request: web.Request) -> web.Response:
 
 def _parse_alert_query(query: dict[str, str], zone: ZoneInfo) -> FraudAlertQuery:
     if query.get("judged") not in _JUDGED_VALUES:
-        raise Refused(RejectReason.BAD_REQUEST, "The parameter `judged` must be true or false.")
+        raise bad_request_error("The parameter `judged` must be true or false.")
     search_query = parse_search_query(query, zone)
     return FraudAlertQuery(
         from_ms=search_query.from_ms,

@@ -12,7 +12,7 @@ from sqlalchemy import ColumnElement, and_, func, or_, select
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.holds.payer_activity import summarize_activity_since_holds
 from tallystick.services.books.database.cursor import (
@@ -105,7 +105,7 @@ def _read_hold_page(
     with_activity: bool,
 ) -> CasePage:
     if not 1 <= limit <= CASES_MAX:
-        raise Refused(RejectReason.BAD_REQUEST, f"limit must be between 1 and {CASES_MAX}.")
+        raise bad_request_error(f"limit must be between 1 and {CASES_MAX}.")
     position = snapshot.tables.waits.c.position
     holds_query = select(snapshot.tables.waits).where(
         condition, review_case_condition(snapshot), _visible_holds_condition(snapshot, viewer)

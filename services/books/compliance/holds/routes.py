@@ -6,8 +6,7 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.services.books.api import documents, serializers
 from tallystick.services.books.api.dependencies import BOOKS, read_as_viewer
 from tallystick.services.books.api.query_parameters import (
@@ -53,14 +52,10 @@ async def list_held_payments(request: web.Request) -> documents.Cases:
     query = request[QUERY]
     zone = request.app[BOOKS].zone
     if "until" in query and "since" not in query:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "The parameter `until` can only be used together with `since`.",
-        )
+        raise bad_request_error("The parameter `until` can only be used together with `since`.")
     if "digest" in query and "since" in query:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "Specify either `digest` (one held payment) or `since` (a period), not both.",
+        raise bad_request_error(
+            "Specify either `digest` (one held payment) or `since` (a period), not both."
         )
     digest = parse_digest_param(query["digest"], "digest") if "digest" in query else None
     after = parse_position(query["after"]) if "after" in query else None

@@ -18,7 +18,7 @@ from sqlalchemy import Connection, column, func, select, table, update
 from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.eip712 import Digester, Domain
-from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.errors import OperationalError, Refused, bad_field_error
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
@@ -26,9 +26,7 @@ from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.database.officer import get_user_name
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.access_log import (
-    lock_access_log_head,
-)
+from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.approvals import (
     Step,
     StepAction,
@@ -140,9 +138,7 @@ class ApprovalActions:
         bank = await self.books.run_query(_require_own_account, self.viewer, account)
         account_keys = await self._fetch_keys(account)
         if account_keys.threshold == 1:
-            raise Refused(
-                RejectReason.BAD_FIELD, "This account needs only one signature. Send it directly."
-            )
+            raise bad_field_error("This account needs only one signature. Send it directly.")
         return bank, account_keys
 
     def build_draft(self, transaction: Transaction, bank: int, keys: AccountKeys) -> StoredApproval:
@@ -162,10 +158,9 @@ class ApprovalActions:
         view = await self.get(id_text)
         _require_no_file(view.stored)
         if view.stored.message and commitment != get_payment_reference(view.stored.transaction):
-            raise Refused(
-                RejectReason.BAD_FIELD,
+            raise bad_field_error(
                 "This payment has an ISO 20022 message, which your client did not show. Approve it "
-                "in the web interface or with a newer release.",
+                "in the web interface or with a newer release."
             )
         return (await self.sign([view], key, [signature]))[0]
 
@@ -175,7 +170,7 @@ class ApprovalActions:
         """Add a signature to each of one account's approvals, or to none of them."""
         for view in views:
             if view.state in _NOT_WAITING:
-                raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING[view.state])
+                raise bad_field_error(_NOT_WAITING[view.state])
         stored = [view.stored for view in views]
         steps = await self.build_signing_steps(StepAction.APPROVED, stored, key, signatures)
         changes = []
@@ -193,7 +188,7 @@ class ApprovalActions:
             if current_keys != (approval.keys, approval.threshold)
         ]:
             await self._append_steps(outdated, _require_open)
-            raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING[ApprovalState.OUTDATED])
+            raise bad_field_error(_NOT_WAITING[ApprovalState.OUTDATED])
         return await self._append_steps(changes, _is_new_signature)
 
     async def decline(self, id_text: str, reason: str) -> ApprovalView:
@@ -215,7 +210,7 @@ class ApprovalActions:
                 ApprovalState.CLOSING,
             ):
                 message = _NOT_WAITING.get(view.state, _ALREADY_APPROVED)
-                raise Refused(RejectReason.BAD_FIELD, message)
+                raise bad_field_error(message)
         return await self._append_steps(changes, _require_open) if changes else list(views)
 
     async def get_pseudonym(self) -> str:
@@ -226,20 +221,16 @@ class ApprovalActions:
     def _validate_transaction(self, transaction: Transaction) -> bytes:
         """Check that a transaction can be approved here, and return its digest."""
         if not isinstance(transaction, Approvable):
-            raise Refused(
-                RejectReason.BAD_FIELD, "This kind of transaction needs an approval file."
-            )
+            raise bad_field_error("This kind of transaction needs an approval file.")
         remaining_ms = transaction.valid_until_ms - self.now_ms
         if remaining_ms <= 0:
-            raise Refused(RejectReason.BAD_FIELD, "The transaction has expired. Prepare it again.")
+            raise bad_field_error("The transaction has expired. Prepare it again.")
         if remaining_ms > self.books.genesis.parameters.max_validity_ms:
-            raise Refused(
-                RejectReason.BAD_FIELD, "The deadline is too far in the future. Check your clock."
-            )
+            raise bad_field_error("The deadline is too far in the future. Check your clock.")
         try:
             return build_reference(transaction, self.digester).digest
         except Refused as error:
-            raise Refused(RejectReason.BAD_FIELD, error.detail or error.reason.sentence) from None
+            raise bad_field_error(error.detail or error.reason.sentence) from None
 
     async def _fetch_keys(self, account: bytes) -> AccountKeys:
         if self.rules is None or not self.token:
@@ -285,10 +276,9 @@ class ApprovalActions:
             elif has_same_intent(approval.transaction, transaction):
                 return approval
             else:
-                raise Refused(
-                    RejectReason.BAD_FIELD,
+                raise bad_field_error(
                     f"Approval {approval.digest.hex()[:16]} has the same id or reference, but "
-                    "other terms. Decline it first, or use another id or reference.",
+                    "other terms. Decline it first, or use another id or reference."
                 )
         columns = APPROVALS.c
         open_query = select(func.count()).where(
@@ -297,9 +287,8 @@ class ApprovalActions:
             columns.batch.is_(None),
         )
         if connection.execute(open_query).scalar_one() >= OPEN_APPROVALS_MAX:
-            raise Refused(
-                RejectReason.BAD_FIELD,
-                f"This account already has {OPEN_APPROVALS_MAX:,} open approvals. Decline some.",
+            raise bad_field_error(
+                f"This account already has {OPEN_APPROVALS_MAX:,} open approvals. Decline some."
             )
         prepared = structs.replace(draft, steps=(*history, step))
         record_last_steps(connection, vault, [prepared])
@@ -322,9 +311,7 @@ class ApprovalActions:
                 if (locked := current.get(approval.digest)) is None:
                     raise Refused(RejectReason.NOT_FOUND, "This approval has been erased.")
                 if _get_terms(locked) != _get_terms(approval):
-                    raise Refused(
-                        RejectReason.BAD_FIELD, "This approval has changed. Open it again."
-                    )
+                    raise bad_field_error("This approval has changed. Open it again.")
                 if is_needed(locked, step):
                     current[locked.digest] = locked.with_step(step)
                     changed.append(current[locked.digest])
@@ -342,9 +329,7 @@ def normalize_reason(text: str) -> str:
     """Return the reason for a decline as it is stored. Raises `Refused` if it is invalid."""
     reason = plain(text)
     if not reason or len(reason) > REASON_MAX or not reason.isprintable():
-        raise Refused(
-            RejectReason.BAD_FIELD, f"Give a reason of 1 to {REASON_MAX} printable characters."
-        )
+        raise bad_field_error(f"Give a reason of 1 to {REASON_MAX} printable characters.")
     refuse_card_numbers([reason], "a reason")
     return reason
 
@@ -352,9 +337,9 @@ def normalize_reason(text: str) -> str:
 def carry_history(closed: StoredApproval) -> tuple[Step, ...]:
     """Return the steps that are kept when the same transaction is prepared again."""
     if closed.message is not None:  # it could then be submitted without its names being screened
-        raise Refused(RejectReason.BAD_FIELD, "Only the gateway can prepare this payment.")
+        raise bad_field_error("Only the gateway can prepare this payment.")
     if len(closed.steps) >= STEPS_MAX:
-        raise Refused(RejectReason.BAD_FIELD, "This transaction was declined too often.")
+        raise bad_field_error("This transaction was declined too often.")
     return closed.steps
 
 
@@ -372,10 +357,9 @@ def _wake_gateway(connection: Connection, ids: Sequence[bytes], now_ms: int) -> 
 def _verify_signature(approval: StoredApproval, key: bytes, signature: bytes) -> bytes:
     """Return a valid signature of one of the account's keys in its normalized form."""
     if key not in approval.keys:
-        raise Refused(
-            RejectReason.BAD_FIELD,
+        raise bad_field_error(
             "The signature is not from one of the account's keys, or is for other terms. Sign "
-            "again with your own key for this account.",
+            "again with your own key for this account."
         )
     unsigned = approvals.Approval(
         approval.transaction, TxDigest(approval.digest), approval.keys, approval.threshold
@@ -383,18 +367,15 @@ def _verify_signature(approval: StoredApproval, key: bytes, signature: bytes) ->
     try:
         ((_, normalized_signature),) = approvals.add_signature(unsigned, key, signature).signatures
     except Refused:
-        raise Refused(
-            RejectReason.BAD_FIELD, "The signature is invalid, or is for other terms."
-        ) from None
+        raise bad_field_error("The signature is invalid, or is for other terms.") from None
     return normalized_signature
 
 
 def _require_no_file(approval: StoredApproval) -> None:
     if approval.line is not None and approval.batch is not None:
-        raise Refused(
-            RejectReason.BAD_FIELD,
+        raise bad_field_error(
             "This is one line of a payment file, which is approved or declined as a whole. Its "
-            f"batch has the id {approval.batch.hex()[:16]}.",
+            f"batch has the id {approval.batch.hex()[:16]}."
         )
 
 
@@ -402,7 +383,7 @@ def _normalize_credential(text: str) -> str:
     try:
         return str(PayeeCredential.read(text)) if text else ""
     except Refused:
-        raise Refused(RejectReason.BAD_FIELD, "The payee credential is malformed.") from None
+        raise bad_field_error("The payee credential is malformed.") from None
 
 
 def _require_own_account(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> int:
@@ -414,12 +395,12 @@ def _require_own_account(snapshot: ReadSnapshot, viewer: Viewer, account: bytes)
 
 def _require_open(approval: StoredApproval, _: Step) -> bool:
     if approval.ending:
-        raise Refused(RejectReason.BAD_FIELD, "The gateway has already ended this payment.")
+        raise bad_field_error("The gateway has already ended this payment.")
     if approval.is_complete:
-        raise Refused(RejectReason.BAD_FIELD, _ALREADY_APPROVED)
+        raise bad_field_error(_ALREADY_APPROVED)
     if approval.is_closed:
         state = ApprovalState(approval.steps[-1].action.value)
-        raise Refused(RejectReason.BAD_FIELD, _NOT_WAITING[state])
+        raise bad_field_error(_NOT_WAITING[state])
     return True
 
 

@@ -5,8 +5,7 @@ from typing import Annotated, Final
 from aiohttp import web
 from pydantic import Field
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.query_parameters import parse_int_param
@@ -120,7 +119,7 @@ async def prepare_approval_batch(request: web.Request) -> BatchId:
     ]
     witnesses = [line.transaction.witnesses[0] for line in lines]
     if len({witness.key for witness in witnesses}) != 1:
-        raise Refused(RejectReason.BAD_FIELD, "lines must be payments that one key has signed")
+        raise bad_field_error("lines must be payments that one key has signed")
     options = batches.FileOptions(body.name, body.again, body.new_payments)
     signatures = [witness.signature for witness in witnesses]
     batch = await batches.prepare_file(

@@ -16,7 +16,7 @@ from sqlalchemy import Connection, func, select
 from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.network.proofs.payment_details import is_free_text_reference, to_payment_id
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.errors import Refused, bad_field_error, require_present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
@@ -94,14 +94,13 @@ async def check_file(
 ) -> bytes | None:
     """Check that a file can be prepared. Return the id of its batch if it is listed already."""
     if not 0 < len(lines) <= BATCH_MAX:
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            f"A file that needs approval must have 1 to {BATCH_MAX:,} payments. Split the file.",
+        raise bad_field_error(
+            f"A file that needs approval must have 1 to {BATCH_MAX:,} payments. Split the file."
         )
     if len({line.transaction.account for line in lines}) > 1:
-        raise Refused(RejectReason.BAD_FIELD, "All lines must be paid from the same account.")
+        raise bad_field_error("All lines must be paid from the same account.")
     if len({line.transaction.id for line in lines}) < len(lines):
-        raise Refused(RejectReason.BAD_FIELD, "Each line must have its own id.")
+        raise bad_field_error("Each line must have its own id.")
     refuse_card_numbers([options.name, *(line.id_text for line in lines)], "a file's name or an id")
     await actions.check_account(lines[0].transaction.account)
     return await actions.books.run_query(
@@ -139,7 +138,7 @@ async def prepare_file(
         is_open = APPROVALS.c.account == account, APPROVALS.c.open_until_ms > now_ms
         if (connection.scalar(select(func.count()).where(*is_open)) or 0) > OPEN_LINES_MAX:
             message = f"This account has over {OPEN_LINES_MAX:,} open approvals. Decline some."
-            raise Refused(RejectReason.BAD_FIELD, message)
+            raise bad_field_error(message)
         closed = {approval.digest: approval for approval in earlier}
         prepared = []
         for line, draft, step in zip(lines, drafts, steps, strict=True):
@@ -192,7 +191,7 @@ def _select_approvals(
     reviewed = set(digests)
     selected = [view for view in views if view.stored.digest in reviewed]
     if not selected or len(selected) < len(reviewed):
-        raise Refused(RejectReason.BAD_FIELD, "Name one or more approvals of this batch.")
+        raise bad_field_error("Name one or more approvals of this batch.")
     for view in views:
         is_left_out = view.state is ApprovalState.WAITING and view.stored.digest not in reviewed
         if is_left_out and view.stored.line is not None:
@@ -269,10 +268,9 @@ def _refuse_removed_lines(
     for view in get_batch(snapshot, viewer, batch.hex(), now_ms):
         line = view.stored.line
         if line and view.state is ApprovalState.WAITING and view.stored.transaction.id not in ids:
-            raise Refused(
-                RejectReason.BAD_FIELD,
+            raise bad_field_error(
                 f"Approval {batch.hex()[:16]} has these payments, and also {line.id_text!r}, which "
-                "this file lacks. Decline it first, or approving it pays that line too.",
+                "this file lacks. Decline it first, or approving it pays that line too."
             )
 
 
@@ -340,4 +338,4 @@ def _refuse_reformatted_ids(
 
 
 def _line_error(number: int, message: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, f"Line {number}: {message}.")
+    return bad_field_error(f"Line {number}: {message}.")

@@ -14,7 +14,7 @@ from sqlalchemy import ColumnElement, func, not_, or_, select
 
 from tallystick.network.proofs.payment_details import is_free_text_reference, to_payment_id
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.errors import Refused, bad_field_error, require_present
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
@@ -216,9 +216,7 @@ def _parse_id_range(id_text: str) -> tuple[bytes, bytes]:
     prefix = id_text.strip().lower().removeprefix("0x")
     is_hex = all(character in hexdigits for character in prefix)
     if not is_hex or not ID_DIGITS_MIN <= len(prefix) <= 64:
-        raise Refused(
-            RejectReason.BAD_FIELD, f"An approval's id has {ID_DIGITS_MIN} to 64 hex digits."
-        )
+        raise bad_field_error(f"An approval's id has {ID_DIGITS_MIN} to 64 hex digits.")
     return bytes.fromhex(prefix.ljust(64, "0")), bytes.fromhex(prefix.ljust(64, "f"))
 
 
@@ -226,7 +224,7 @@ def _require_one_match(count: int) -> None:
     if not count:
         raise Refused(RejectReason.NOT_FOUND, "None of your approvals has this id.")
     if count > 1:
-        raise Refused(RejectReason.BAD_FIELD, "Several approvals match. Give the whole id.")
+        raise bad_field_error("Several approvals match. Give the whole id.")
 
 
 def _read_views(snapshot: ReadSnapshot, rows: Sequence[Any], now_ms: int) -> list[ApprovalView]:

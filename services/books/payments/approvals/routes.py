@@ -10,8 +10,7 @@ from typing import Annotated, Final
 from aiohttp import hdrs, web
 from pydantic import Field
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import Refused, bad_field_error, bad_request_error
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.server.auth.tokens import Scope
@@ -32,10 +31,7 @@ from tallystick.services.books.api.route_terms import (
 from tallystick.services.books.api.schemas import AsOf, Model
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.database.store.approvals import StepAction, build_signed_transaction
-from tallystick.services.books.payments.approvals.actions import (
-    SIGNING_RULES,
-    ApprovalActions,
-)
+from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, ApprovalActions
 from tallystick.services.books.payments.approvals.queries import (
     ApprovalState,
     ApprovalView,
@@ -149,7 +145,7 @@ async def get_approvals(request: web.Request) -> PageOfApprovals:
     query = request[QUERY]
     for name in ("ended", "grouped"):
         if query.get(name, "false") not in ("true", "false"):
-            raise Refused(RejectReason.BAD_REQUEST, f"{name} must be true or false")
+            raise bad_request_error(f"{name} must be true or false")
     cursor = parse_int_param(query["cursor"], "cursor") if "cursor" in query else None
     is_open = query.get("ended") != "true"
     now_ms = request.app[BOOKS].now_ms()
@@ -221,9 +217,9 @@ def decode_prepared_transaction(text: str) -> Transaction:
     try:
         transaction = decode(bytes.fromhex(text))
     except Refused as error:
-        raise Refused(RejectReason.BAD_FIELD, f"transaction: {error}") from None
+        raise bad_field_error(f"transaction: {error}") from None
     if len(transaction.witnesses) != 1:
-        raise Refused(RejectReason.BAD_FIELD, "transaction must have exactly one signature")
+        raise bad_field_error("transaction must have exactly one signature")
     return transaction
 
 

@@ -13,7 +13,7 @@ from aiohttp import web
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire import bounds
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg
@@ -272,7 +272,7 @@ async def _parse_deal_form(
         deadline = parse_datetime(form.get("settle_by", ""), default_time=time())
     except Refused:
         detail = "Enter the deadline as a date and time, such as 2026-12-23T17:00."
-        raise Refused(RejectReason.BAD_FIELD, detail) from None
+        raise bad_field_error(detail) from None
     deadline = deadline.replace(tzinfo=deadline.tzinfo or page_request.pages.zone.info)
     return Deal(form.get("name", "").strip(), legs, deadline)
 

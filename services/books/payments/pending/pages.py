@@ -10,9 +10,8 @@ from typing import Final, NamedTuple
 from aiohttp import web
 
 from tallystick.network.proofs.pending_records import PendingState
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import decode_digest
@@ -110,7 +109,7 @@ async def prepare_pending_action(page_request: PageRequest) -> web.StreamRespons
     try:
         signer = _available_actions(page_request, details).get(action)
         if signer is None:
-            raise Refused(RejectReason.BAD_FIELD, "Choose one of the actions on this page.")
+            raise bad_field_error("Choose one of the actions on this page.")
         account = AccountId(signer.account)
         if action == "commit":
             return await deals.prepare_matching_commitment(

@@ -7,8 +7,7 @@ from msgspec import Struct
 
 from tallystick.network.proofs.history_entries import Hex, Minor, Party, PlaceText, openapi_enum
 from tallystick.network.proofs.payment_refs import get_payment_reference
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.query_parameters import (
@@ -111,7 +110,7 @@ async def list_pending_payments(request: web.Request) -> PendingPayments:
     """List the open authorizations, deals and queued payments to which you are a party."""
     query = request[QUERY]
     if "type" in query and query["type"] not in _STATES:
-        raise Refused(RejectReason.BAD_REQUEST, f"type must be one of: {', '.join(_STATES)}.")
+        raise bad_request_error(f"type must be one of: {', '.join(_STATES)}.")
     request_hash = None
     if "request" in query:
         request_hash = parse_digest_param(query["request"].removeprefix("0x"), "request")

@@ -16,9 +16,8 @@ from msgspec import DecodeError, json, msgpack, structs
 from tallystick.common.time_units import DAY_S
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.payments.form import SUBMITTER, load_payment_form_options
 from tallystick.services.books.payments.signed_actions import load_network_terms
 from tallystick.services.books.queries.active_limits import get_protocol_level
@@ -74,7 +73,7 @@ async def create_payment_request(page_request: PageRequest) -> web.StreamRespons
         if payment_request.form > 1:
             level = await page_request.run_query(get_protocol_level)
             if level < LEVEL:
-                raise _bad_field_error(
+                raise bad_field_error(
                     f"Manual capture and splits require protocol level {LEVEL}, but the network "
                     f"is at level {level}. Ask for a plain payment instead."
                 )
@@ -124,7 +123,7 @@ async def _verify_split_signer(page_request: PageRequest, signed: PaymentRequest
     try:
         await page_request.request.app[SUBMITTER].verify_split(signed, page_request.identity.token)
     except Refused:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"The wallet's key does not belong to account {signed.payee.hex()}. Select one of "
             "that account's keys in the wallet, and create the request again."
         ) from None
@@ -170,7 +169,7 @@ def _add_capture_or_split(
     if not (is_manual or split):
         return base_request
     if is_manual and split:
-        raise _bad_field_error(
+        raise bad_field_error(
             "An authorization has one payee. Choose either manual capture or a split."
         )
     days_max = CAPTURE_S_MAX // DAY_S
@@ -191,19 +190,19 @@ def _parse_shares(base_request: PaymentRequest, terms: Terms, text: str) -> tupl
         try:
             match = _SHARE_PATTERN.fullmatch(line.strip())
             if match is None:
-                raise _bad_field_error("Enter an account and an amount, separated by a space.")
+                raise bad_field_error("Enter an account and an amount, separated by a space.")
             account = parse_account(match[1])
             if account in amounts or account == base_request.payee:
-                raise _bad_field_error(
+                raise bad_field_error(
                     "List each other payee once. Your own account receives the rest."
                 )
             amounts[account] = _parse_amount_minor(terms, match[2], base_request.asset)
         except Refused as error:
-            raise _bad_field_error(f"Line {line_number} of the split: {error.detail}") from None
+            raise bad_field_error(f"Line {line_number} of the split: {error.detail}") from None
     check_leg_count(len(amounts) + 1)
     others_minor = sum(amounts.values())
     if others_minor >= base_request.amount_minor:
-        raise _bad_field_error(
+        raise bad_field_error(
             f"The other payees' shares add up to {terms.text(others_minor, base_request.asset)} "
             f"{base_request.asset}. Request a larger amount, because your own account receives "
             "the rest."
@@ -220,12 +219,8 @@ def _parse_amount_minor(terms: Terms, text: str, asset: str) -> int:
 
 def _parse_days(text: str, days_max: int, description: str) -> int:
     if not (re.fullmatch("[0-9]{1,5}", text.strip()) and 1 <= int(text) <= days_max):
-        raise _bad_field_error(f"Enter {description} of 1 to {days_max} days.")
+        raise bad_field_error(f"Enter {description} of 1 to {days_max} days.")
     return int(text)
-
-
-def _bad_field_error(detail: str) -> Refused:
-    return Refused(RejectReason.BAD_FIELD, detail)
 
 
 async def _render_request_form(

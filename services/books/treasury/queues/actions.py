@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from aiohttp import web
 
 from tallystick.network.proofs.payment_details import parse_account
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ManageQueue, Priority, Resolve
@@ -90,7 +90,7 @@ async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
         return _redirect_to_outcome(page_request, payment)
     action = ACTIONS.get(form.get("action", ""))
     if action is None:
-        raise Refused(RejectReason.BAD_FIELD, "Choose an action for this queued payment.")
+        raise bad_field_error("Choose an action for this queued payment.")
     signer = parse_account(form.get("account", "").strip())
     draft = _build_queue_transaction(page_request, payment, action, signer)
     amount = f"{format_money(payment.amount_minor, payment.asset.exponent)} {payment.asset.code}"

@@ -15,10 +15,9 @@ from zoneinfo import ZoneInfo
 
 from tallystick.contracts.queues.netting import STEPS_PER_PAYMENT, Obligation, choose_payments
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Party, Point, Totals
 from tallystick.services.books.database.visibility import Viewer
@@ -160,9 +159,7 @@ def get_bank_liquidity(
     today = get_current_business_date(snapshot, asset, zone)
     day = day or today
     if day > today:
-        raise Refused(
-            RejectReason.BAD_REQUEST, f"{day} is after the current business date, {today}."
-        )
+        raise bad_request_error(f"{day} is after the current business date, {today}.")
     period = get_business_period(snapshot, asset, day, zone)
     bank_rows = load_unpaused_rows(snapshot, asset, bank) if day == today else ()
     rows = (

@@ -15,7 +15,7 @@ from sqlalchemy import select, true
 
 from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.network.proofs.bank_records import BankFlag
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.controls import RestrictionFlag
@@ -113,9 +113,7 @@ def require_readable_bank(snapshot: ReadSnapshot, viewer: Viewer, bank: int | No
     bank_id = viewer.bank if bank is None else bank
     bank_ids = [participant.id for participant in snapshot.banks]
     if bank_id is None or bank_id not in bank_ids:
-        raise Refused(
-            RejectReason.BAD_REQUEST, f"bank must be one of: {', '.join(map(str, bank_ids))}."
-        )
+        raise bad_request_error(f"bank must be one of: {', '.join(map(str, bank_ids))}.")
     return bank_id
 
 

@@ -7,8 +7,7 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.wire.date_periods import parse_period
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.transactions.queues import date_from_number
 from tallystick.server.auth.tokens import Scope
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, read_as_viewer, run_query
@@ -143,7 +142,7 @@ async def get_calendar(request: web.Request) -> schemas.BusinessCalendar:
 
 def _require_asset_param(query: Mapping[str, str]) -> str:
     if not query.get("asset"):
-        raise Refused(RejectReason.BAD_REQUEST, "asset is required, for example ?asset=USD.")
+        raise bad_request_error("asset is required, for example ?asset=USD.")
     return query["asset"].upper()
 
 
@@ -155,7 +154,7 @@ def _parse_date(text: str) -> date:
     try:
         return date.fromisoformat(text)
     except ValueError:
-        raise Refused(RejectReason.BAD_REQUEST, "date must be a day such as 2026-12-23.") from None
+        raise bad_request_error("date must be a day such as 2026-12-23.") from None
 
 
 def _serialize_payment(payment: queues.QueuedPayment) -> schemas.QueuedPayment:
