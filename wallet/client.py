@@ -28,24 +28,17 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.approval_batches import ApprovalBatchesMixin
-from tallystick.wallet._api.approvals import REQUEST_EXPIRIES_MAX, ApprovalsMixin
-from tallystick.wallet._api.authorizations import AuthorizationsMixin
-from tallystick.wallet._api.bank_queries import BankQueriesMixin
+from tallystick.wallet._api.approvals import REQUEST_EXPIRIES_MAX
 from tallystick.wallet._api.bank_standing import BankStandingMixin
 from tallystick.wallet._api.calendars import CalendarsMixin
 from tallystick.wallet._api.control_queries import ControlQueriesMixin
 from tallystick.wallet._api.controls import ControlsMixin
 from tallystick.wallet._api.deals import DealsMixin
-from tallystick.wallet._api.governance import GovernanceMixin
 from tallystick.wallet._api.holds import HoldsMixin
-from tallystick.wallet._api.instructions import InstructionsMixin
 from tallystick.wallet._api.payment_requests import PaymentRequestsMixin
-from tallystick.wallet._api.queries import QueriesMixin
 from tallystick.wallet._api.queues import QueuesMixin
 from tallystick.wallet._api.reserved_funds import ReservedFundsMixin
 from tallystick.wallet._api.root_key_recovery import RootKeyRecoveryMixin
-from tallystick.wallet._api.signing_limits import SigningLimitsMixin
-from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -65,9 +58,7 @@ from tallystick.wallet.core.outcomes import (
 )
 from tallystick.wallet.core.signed_transaction import Signed, build_reference, encode_signed
 from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.errors import (
-    WalletError,
-)
+from tallystick.wallet.errors import WalletError
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.reads.bank_lookup import BankLookup
 from tallystick.wallet.reads.node_reader import Reader
@@ -104,24 +95,16 @@ _OVERRIDABLE_EARLIER_NAMES = (
 
 class Wallet(
     ApprovalBatchesMixin,
-    ApprovalsMixin,
-    AuthorizationsMixin,
-    BankQueriesMixin,
     BankStandingMixin,
     CalendarsMixin,
     ControlQueriesMixin,
     ControlsMixin,
     DealsMixin,
-    GovernanceMixin,
     HoldsMixin,
-    InstructionsMixin,
     PaymentRequestsMixin,
-    QueriesMixin,
     QueuesMixin,
     ReservedFundsMixin,
     RootKeyRecoveryMixin,
-    SigningLimitsMixin,
-    SubmissionMixin,
 ):
     """Asynchronous client that sends payments from one account and reads the ledger.
 
@@ -369,11 +352,7 @@ class Wallet(
                 original_transfer, "settle_by is in the past", timeout_s
             )
         return await self._sign_and_send(
-            transaction,
-            has_explicit_id=id is not None,
-            wait=wait,
-            timeout_s=timeout_s,
-            on_signed=keep,
+            transaction, timeout_s, has_explicit_id=id is not None, wait=wait, on_signed=keep
         )
 
     async def issue(
@@ -425,7 +404,7 @@ class Wallet(
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(
-            transaction, has_explicit_id=id is not None, wait=wait, timeout_s=timeout_s
+            transaction, timeout_s, has_explicit_id=id is not None, wait=wait
         )
 
     async def open_account(
@@ -476,7 +455,7 @@ class Wallet(
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(
-            transaction, has_explicit_id=id is not None, wait=wait, timeout_s=timeout_s
+            transaction, timeout_s, has_explicit_id=id is not None, wait=wait
         )
 
     async def replace_keys(
@@ -531,7 +510,7 @@ class Wallet(
                 payload_root=payload_root,
             )
         return await self._sign_and_send(
-            transaction, has_explicit_id=id is not None, wait=wait, timeout_s=timeout_s
+            transaction, timeout_s, has_explicit_id=id is not None, wait=wait
         )
 
     async def submit_many(

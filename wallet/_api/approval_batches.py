@@ -11,25 +11,19 @@ from msgspec import structs
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Payment, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet._api.approvals import GATEWAY_TIMEOUT_S
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.approvals import GATEWAY_TIMEOUT_S, ApprovalsMixin
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Expired, Outcome
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.core.tx_builder import has_same_intent
-from tallystick.wallet.errors import (
-    NotAccepted,
-    OutcomeUnknown,
-    Untrusted,
-    WalletError,
-)
+from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, Untrusted, WalletError
 from tallystick.wallet.history.approvals import ApprovalBatch, ListedApproval
 from tallystick.wallet.keys.external import run_batch_signing
 
 CONCURRENT_LOOKUPS_MAX: Final = 16
 
 
-class ApprovalBatchesMixin(WalletBase):
+class ApprovalBatchesMixin(ApprovalsMixin):
     """The `Wallet` methods for batches of approvals."""
 
     async def prepare_approval_batch(

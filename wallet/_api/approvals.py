@@ -15,7 +15,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.core.approval_terms import Approvable, approval_deadline_ms
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Outcome
@@ -54,7 +54,7 @@ _REASONS_NOT_USING_ID: Final = (
 )
 
 
-class ApprovalsMixin(WalletBase):
+class ApprovalsMixin(SubmissionMixin):
     """The `Wallet` methods for approvals."""
 
     @property

@@ -17,8 +17,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Leg, Resolve
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.wallet._api.base import Authorized, WalletBase
-from tallystick.wallet._api.instructions import ATTEMPTS_MAX
+from tallystick.wallet._api.base import Authorized
+from tallystick.wallet._api.instructions import ATTEMPTS_MAX, InstructionsMixin
 from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.authorization import (
@@ -45,7 +45,7 @@ from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 AUTHORIZATION_LIFETIME: Final = timedelta(days=7)
 
 
-class AuthorizationsMixin(WalletBase):
+class AuthorizationsMixin(InstructionsMixin):
     """The `Wallet` methods for authorization and capture."""
 
     async def authorize(

@@ -23,26 +23,19 @@ from tallystick.network.wire.text_checks import fold_name
 from tallystick.network.wire.transactions import ChangeAsset, ChangeBank
 from tallystick.network.wire.transactions.banks import STATUS_ACTIONS, BankAction
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
     parse_or_generate_id,
 )
-from tallystick.wallet.core.bank_changes import (
-    ASSET_RECORD,
-    BANK_SIGNED_ACTIONS,
-    LEVEL,
-)
+from tallystick.wallet.core.bank_changes import ASSET_RECORD, BANK_SIGNED_ACTIONS, LEVEL
 from tallystick.wallet.core.outcomes import Outcome
-from tallystick.wallet.core.tx_builder import (
-    build_envelope,
-    validate_account_keys,
-)
+from tallystick.wallet.core.tx_builder import build_envelope, validate_account_keys
 from tallystick.wallet.errors import NotSent
 
 
-class BankChangesMixin(WalletBase):
+class BankChangesMixin(SubmissionMixin):
     """The `Wallet` methods that change the list of banks, their status and their assets."""
 
     async def plan_admission(
@@ -358,8 +351,7 @@ class BankChangesMixin(WalletBase):
                 f"account {self.account.hex()}; nothing was signed",
                 hint="Select that account and its key with --as, or with --account and --keystore.",
             )
-        has_explicit_id = payment_id is not None
-        return await self._sign_and_send(draft, has_explicit_id, "final", timeout_s)
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=payment_id is not None)
 
     async def _fetch_bank_entries(self) -> tuple[BankEntry, ...]:
         """Return the entries of the proven `banks` record. Raises `NotSent` below `LEVEL`."""

@@ -5,16 +5,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from tallystick.network.proofs.bank_records import (
-    BankEntry,
-    BankFlag,
-    decode_recovery,
-)
+from tallystick.network.proofs.bank_records import BankEntry, BankFlag, decode_recovery
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.queries import QueriesMixin
 from tallystick.wallet.core.bank_changes import (
     BankDecline,
     BankStanding,
@@ -28,7 +24,7 @@ EXPLANATION_TIMEOUT_S: Final = 10.0
 """How long the search for the cause of a decline may delay the report of a final outcome."""
 
 
-class BankStandingMixin(WalletBase):
+class BankStandingMixin(QueriesMixin):
     """The `Wallet` methods that report banks' status and pending root key recoveries."""
 
     _known_entries: tuple[int, tuple[BankEntry, ...]] = 0, ()

@@ -1,7 +1,7 @@
-"""`WalletBase`, the one base of `Wallet`'s mixins.
+"""`WalletBase`, the root of `Wallet`'s mixins.
 
-No mixin derives from another, so their order does not matter. Whatever one mixin needs from another
-is declared here as an abstract method.
+Each mixin derives from the one mixin whose methods it calls, and overrides none of them. The few
+calls in the other direction are declared here as abstract methods.
 """
 
 from abc import abstractmethod
@@ -16,27 +16,17 @@ from tallystick.network.wire import bounds
 from tallystick.network.wire.bank_directory import Bank, Banks
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.eip712 import Digester
-from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import is_valid_code
-from tallystick.network.wire.transactions import Change, ChangePolicy, Instruction, Transaction
-from tallystick.network.wire.transactions.instructions import ResolveAction
+from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.argument_checks import consume_new_id, convert_refusals
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core import queue_builder
 from tallystick.wallet.core.approvals import Signer
 from tallystick.wallet.core.authorization import Authorization
-from tallystick.wallet.core.change_description import GovernanceState, NamedKeys, SetKey
 from tallystick.wallet.core.held_error import Held
-from tallystick.wallet.core.instruction_builder import PendingKey
-from tallystick.wallet.core.outcomes import (
-    FinalOutcome,
-    Interim,
-    Outcome,
-    Proven,
-    ReceiptOutcome,
-    Reference,
-)
+from tallystick.wallet.core.outcomes import FinalOutcome, Outcome, Proven, ReceiptOutcome, Reference
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms
@@ -47,20 +37,15 @@ from tallystick.wallet.errors import (
     Denied,
     NotFound,
     NotSent,
-    OutcomeUnknown,
     Unreachable,
     WalletError,
 )
-from tallystick.wallet.history.approvals import ApprovalsClient, ListedApproval
 from tallystick.wallet.history.client import BooksClient
-from tallystick.wallet.history.pending_instructions import PendingInstructions
 from tallystick.wallet.reads.bank_lookup import BankLookup
-from tallystick.wallet.reads.node_reader import Balance, Reader
-from tallystick.wallet.reads.protocol_level import NetworkLevel
+from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.bulk import BulkWait
 from tallystick.wallet.submission.idempotency import IdempotencyCheck
 from tallystick.wallet.submission.merged_requests import SubmissionMerger
-from tallystick.wallet.submission.retry import Wait
 from tallystick.wallet.submission.used_ids import UsedIds
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer
 from tallystick.wallet.transport.network_file import NetworkFile
@@ -255,152 +240,8 @@ class WalletBase:
         return earlier_outcome
 
     @abstractmethod
-    async def balance(
-        self, account: AccountId | str | None = None, *, confirmed: bool = False
-    ) -> Balance:
-        """Implemented by `QueriesMixin`."""
-
-    @abstractmethod
-    async def state_record(self, name: str) -> ProvenRecord:
-        """Implemented by `QueriesMixin`."""
-
-    @abstractmethod
     async def _fetch_record(self, name: str) -> ProvenRecord:
         """Implemented by `QueriesMixin`."""
-
-    @abstractmethod
-    async def learn_banks(self) -> Banks:
-        """Implemented by `BankQueriesMixin`."""
-
-    @abstractmethod
-    async def find_bank(self, name_or_id: str | int) -> Bank | None:
-        """Implemented by `BankQueriesMixin`."""
-
-    @abstractmethod
-    async def level(self) -> NetworkLevel:
-        """Implemented by `QueriesMixin`."""
-
-    @abstractmethod
-    async def _sign_and_send(
-        self,
-        transaction: Transaction,
-        has_explicit_id: bool,
-        wait: Wait,
-        timeout_s: float | None,
-        on_signed: Callable[[Signed], None] | None = None,
-    ) -> Outcome:
-        """Implemented by `SubmissionMixin`."""
-
-    @abstractmethod
-    async def send_once(
-        self, transaction: Transaction, timeout_s: float | None = None, wait: Wait = "final"
-    ) -> Outcome:
-        """Implemented by `SubmissionMixin`."""
-
-    @abstractmethod
-    async def _recover_held_outcome(
-        self, error: OutcomeUnknown, intended_transaction: Transaction | None
-    ) -> Interim:
-        """Implemented by `SubmissionMixin`."""
-
-    @abstractmethod
-    async def check_endorsement(self, transaction: Transaction) -> None:
-        """Implemented by `GovernanceMixin`."""
-
-    @abstractmethod
-    async def _fetch_policy_state(
-        self, accounts: set[AccountId], bank: int | None, keys: set[SetKey]
-    ) -> GovernanceState:
-        """Implemented by `GovernanceMixin`."""
-
-    @abstractmethod
-    async def _describe_change(
-        self,
-        change: Change | ChangePolicy,
-        state: GovernanceState,
-        named_keys: dict[str, NamedKeys],
-    ) -> tuple[str, ...]:
-        """Implemented by `GovernanceMixin`."""
-
-    @abstractmethod
-    async def _send_instruction(
-        self,
-        draft: Instruction,
-        has_own_id: bool,
-        timeout_s: float | None,
-        wait: Wait = "final",
-        on_signed: Callable[[Signed], None] | None = None,
-    ) -> Outcome:
-        """Implemented by `InstructionsMixin`."""
-
-    @abstractmethod
-    async def _resolve_pending(
-        self,
-        pending: PendingKey,
-        action: ResolveAction,
-        payment_id: PaymentId | str | None,
-        timeout_s: float | None,
-        amount_minor: int | None = None,
-    ) -> Outcome:
-        """Implemented by `InstructionsMixin`."""
-
-    @abstractmethod
-    async def _fetch_pending_instructions(
-        self, request: bytes | None = None
-    ) -> PendingInstructions:
-        """Implemented by `InstructionsMixin`."""
-
-    @abstractmethod
-    async def authorizations(
-        self, request: PaymentRequest | str | None = None
-    ) -> list[Authorization]:
-        """Implemented by `AuthorizationsMixin`."""
-
-    @abstractmethod
-    async def void(
-        self,
-        authorization: Authorized,
-        *,
-        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
-        timeout_s: float | None = None,
-    ) -> Outcome:
-        """Implemented by `AuthorizationsMixin`."""
-
-    @abstractmethod
-    def _build_authorizations(
-        self, pending: PendingInstructions, request: PaymentRequest | None
-    ) -> list[Authorization]:
-        """Implemented by `AuthorizationsMixin`."""
-
-    @abstractmethod
-    async def _sign_and_notify(
-        self, transaction: Transaction, on_signed: Callable[[Signed], None] | None
-    ) -> Signed: ...
-
-    @abstractmethod
-    async def send_idempotent(
-        self, signed: Signed, timeout_s: float | None = None, *, wait: Wait = "final"
-    ) -> Outcome: ...
-
-    @property
-    @abstractmethod
-    def _approvals(self) -> ApprovalsClient: ...
-
-    @abstractmethod
-    def _approval_deadline_ms(self, transaction: Transaction, now_ms: int) -> int: ...
-
-    @abstractmethod
-    async def _submit_approval(
-        self, approval: ListedApproval, timeout_s: float | None
-    ) -> Outcome: ...
-
-    @abstractmethod
-    def sign(self, transaction: Transaction) -> Signed: ...
-
-    @abstractmethod
-    async def find_original_outcome(
-        self, transaction: Transaction, outcome: T
-    ) -> T | FinalOutcome: ...
 
     @abstractmethod
     async def submit_many(
@@ -411,9 +252,6 @@ class WalletBase:
         timeout_s: float | None = None,
         wait: BulkWait = "final",
     ) -> list[FinalOutcome | WalletError]: ...
-
-    @abstractmethod
-    async def signatures_required(self, transaction: Transaction) -> int: ...
 
     @abstractmethod
     async def _redirect_to_approval(

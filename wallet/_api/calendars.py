@@ -10,7 +10,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, ExtendDay, SetCalendar
 from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.governance import GovernanceMixin
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -23,7 +23,7 @@ from tallystick.wallet.core.payment_queue import Calendar, decode_calendar
 from tallystick.wallet.errors import NotSent
 
 
-class CalendarsMixin(WalletBase):
+class CalendarsMixin(GovernanceMixin):
     """The `Wallet` methods for the business day."""
 
     async def calendar(self, asset: str) -> Calendar:
@@ -110,9 +110,7 @@ class CalendarsMixin(WalletBase):
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Repeat the call.
         """
-        return await self._sign_and_send(
-            planned, has_explicit_id=True, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(planned, timeout_s, has_explicit_id=True)
 
     async def plan_extension(
         self,
@@ -188,6 +186,4 @@ class CalendarsMixin(WalletBase):
             OutcomeUnknown: The transaction may still settle. Repeat the call.
         """
         await self.check_endorsement(planned)
-        return await self._sign_and_send(
-            planned, has_explicit_id=True, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(planned, timeout_s, has_explicit_id=True)

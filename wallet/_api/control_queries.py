@@ -3,15 +3,14 @@
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, ChangePolicy
-from tallystick.wallet._api.base import WalletBase
-from tallystick.wallet._api.governance import PlannedChange
+from tallystick.wallet._api.governance import GovernanceMixin, PlannedChange
 from tallystick.wallet.argument_checks import parse_account_id
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.history.limit_replay import LimitReplay
 from tallystick.wallet.reads.controls import AccountControls, read_controls
 
 
-class ControlQueriesMixin(WalletBase):
+class ControlQueriesMixin(GovernanceMixin):
     """The read-only `Wallet` methods for controls."""
 
     async def controls(self, account: AccountId | str) -> AccountControls:

@@ -23,8 +23,7 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.wallet._api.base import WalletBase
-from tallystick.wallet._api.governance import PlannedChange
+from tallystick.wallet._api.governance import GovernanceMixin, PlannedChange
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -41,7 +40,7 @@ Hash = bytes | str
 """32 bytes or 64 hex digits."""
 
 
-class ControlsMixin(WalletBase):
+class ControlsMixin(GovernanceMixin):
     """The `Wallet` methods that a bank's reviewers and the freeze authority use."""
 
     async def restrict(
@@ -97,9 +96,7 @@ class ControlsMixin(WalletBase):
                 id=parse_or_generate_id(id),
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(
-            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
     async def lift(
         self,
@@ -146,9 +143,7 @@ class ControlsMixin(WalletBase):
                 id=parse_or_generate_id(id),
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(
-            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
     async def link_customer(
         self,
@@ -186,9 +181,7 @@ class ControlsMixin(WalletBase):
                 id=parse_or_generate_id(id),
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(
-            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
     async def replace_seed(
         self,
@@ -226,9 +219,7 @@ class ControlsMixin(WalletBase):
             )
         new_seed = secrets.token_bytes(16)
         draft = ReplaceSeed(*envelope, holder_id, new_seed)
-        return await self._sign_and_send(
-            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
     async def plan_seizure(
         self,
@@ -300,9 +291,7 @@ class ControlsMixin(WalletBase):
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         await self.check_endorsement(planned)
-        return await self._sign_and_send(
-            planned, has_explicit_id=True, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(planned, timeout_s, has_explicit_id=True)
 
     async def endorse(
         self,
@@ -346,9 +335,7 @@ class ControlsMixin(WalletBase):
                 basis=ZERO,
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(
-            draft, has_explicit_id=True, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=True)
 
     async def assign_bank_role(
         self,
@@ -394,9 +381,7 @@ class ControlsMixin(WalletBase):
             id=parse_or_generate_id(id),
             now_ms=self._reference_time_ms(),
         )
-        return await self._sign_and_send(
-            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
 
 def _restriction_reference(reference: Hash | None, order: Hash | None) -> bytes:

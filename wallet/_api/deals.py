@@ -14,8 +14,7 @@ from typing import Final
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.wallet._api.base import WalletBase
-from tallystick.wallet._api.instructions import ATTEMPTS_MAX
+from tallystick.wallet._api.instructions import ATTEMPTS_MAX, InstructionsMixin
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.advice import get_advice
 from tallystick.wallet.core.deal import (
@@ -57,7 +56,7 @@ _EARLIER_SIDE: Final = {
 }
 
 
-class DealsMixin(WalletBase):
+class DealsMixin(InstructionsMixin):
     """The `Wallet` methods for deals."""
 
     async def commit(

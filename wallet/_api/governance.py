@@ -34,7 +34,7 @@ from tallystick.network.wire.transactions import (
     Transaction,
 )
 from tallystick.network.wire.transactions.queues import ExtendDay
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import convert_refusals, parse_or_generate_id, seconds_to_ms
 from tallystick.wallet.core import account_record, control_builder, two_approvals, tx_builder
 from tallystick.wallet.core.account_record import AccountRecord
@@ -91,7 +91,7 @@ class PlannedChange:
         return "\n".join(self.sentences)
 
 
-class GovernanceMixin(WalletBase):
+class GovernanceMixin(SubmissionMixin):
     """The `Wallet` methods for governance changes and protocol upgrades."""
 
     async def plan_change(
@@ -200,7 +200,7 @@ class GovernanceMixin(WalletBase):
             change = await self.plan_change(change, id=id, valid_for_s=valid_for_s)
         await self.check_endorsement(change.transaction)
         return await self._sign_and_send(
-            change.transaction, has_explicit_id=id is not None, wait=wait, timeout_s=timeout_s
+            change.transaction, timeout_s, has_explicit_id=id is not None, wait=wait
         )
 
     change = apply_change
@@ -323,11 +323,7 @@ class GovernanceMixin(WalletBase):
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
         return await self._sign_and_send(
-            transaction,
-            has_explicit_id=id is not None,
-            wait=wait,
-            timeout_s=timeout_s,
-            on_signed=keep,
+            transaction, timeout_s, has_explicit_id=id is not None, wait=wait, on_signed=keep
         )
 
     async def _require_governance_level(self) -> None:

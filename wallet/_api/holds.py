@@ -22,7 +22,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Payment, Ruling, Subject
 from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.instructions import InstructionsMixin
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -73,7 +73,7 @@ _ACTIONS: Final = {
 log = logging.getLogger("tallystick.wallet")
 
 
-class HoldsMixin(WalletBase):
+class HoldsMixin(InstructionsMixin):
     """The `Wallet` methods for held payments, reviewers, attestations and AML limits."""
 
     async def wait_for_outcome(
@@ -378,9 +378,7 @@ class HoldsMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        return await self._sign_and_send(
-            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
     async def appoint(
         self,
@@ -451,9 +449,7 @@ class HoldsMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 valid_for_ms=seconds_to_ms(valid_for_s),
             )
-        return await self._sign_and_send(
-            draft, has_explicit_id=True, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=True)
 
     async def limits(self, account: AccountId | str | None = None) -> Limits:
         """Return how much an account may still send in each asset, and which AML rule sets that
@@ -512,9 +508,7 @@ class HoldsMixin(WalletBase):
                 id=parse_or_generate_id(payment_id),
                 now_ms=self._reference_time_ms(),
             )
-        return await self._sign_and_send(
-            draft, has_explicit_id=payment_id is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=payment_id is not None)
 
     async def _fetch_signed_payment(
         self, payment: Waiting
@@ -575,9 +569,9 @@ class HoldsMixin(WalletBase):
         try:
             return await self._sign_and_send(
                 draft,
+                timeout_s,
                 has_explicit_id=payment_id is not None,
                 wait=effective_wait,
-                timeout_s=timeout_s,
                 on_signed=keep,
             )
         except OutcomeUnknown as error:

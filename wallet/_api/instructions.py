@@ -16,7 +16,7 @@ from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg, all_parties
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import parse_or_generate_id, seconds_to_ms
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.held_error import Held
@@ -40,7 +40,7 @@ _TEMPORARY_REASONS: Final = (
 """Rejections of a capture or a release that a later attempt can overcome."""
 
 
-class InstructionsMixin(WalletBase):
+class InstructionsMixin(SubmissionMixin):
     """The `Wallet` methods for splits and redemptions, and the steps that instructions share."""
 
     async def pay_split(
@@ -118,9 +118,7 @@ class InstructionsMixin(WalletBase):
             id=parse_or_generate_id(id),
             now_ms=self._reference_time_ms(),
         )
-        return await self._sign_and_send(
-            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
     async def _send_split_payment(
         self,
@@ -169,7 +167,11 @@ class InstructionsMixin(WalletBase):
         effective_wait: Wait = "ordered" if wait == "final" else wait
         try:
             return await self._sign_and_send(
-                draft, has_own_id, effective_wait, timeout_s, on_signed
+                draft,
+                timeout_s,
+                has_explicit_id=has_own_id,
+                wait=effective_wait,
+                on_signed=on_signed,
             )
         except Held as held:
             return held.outcome
@@ -202,9 +204,7 @@ class InstructionsMixin(WalletBase):
                 now_ms=self._reference_time_ms(),
                 amount_minor=amount_minor,
             )
-            outcome = await self._sign_and_send(
-                draft, has_explicit_id=True, wait="final", timeout_s=timeout_s
-            )
+            outcome = await self._sign_and_send(draft, timeout_s, has_explicit_id=True)
             if payment_id is not None or not _was_declined_before(outcome):
                 return outcome
         raise NotSent(RejectReason.DECLINED, f"{ATTEMPTS_MAX} attempts were declined; pass an id")

@@ -20,8 +20,7 @@ from tallystick.network.wire.bank_directory import Bank
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME, AuthorizationsMixin
 from tallystick.wallet.argument_checks import convert_refusals, parse_account_id
 from tallystick.wallet.core.approvals import sign_and_verify
 from tallystick.wallet.core.held_error import Held
@@ -61,7 +60,7 @@ REQUEST_LIFETIME: Final = timedelta(days=30)
 BADGE_LIFETIME: Final = timedelta(days=365)
 
 
-class PaymentRequestsMixin(WalletBase):
+class PaymentRequestsMixin(AuthorizationsMixin):
     """The `Wallet` methods for payment requests, refunds and payee credentials."""
 
     looks_before_repeating = True

@@ -15,7 +15,7 @@ from tallystick.network.proofs.statement_file import ProvenStatement
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.bank_queries import BankQueriesMixin
 from tallystick.wallet.argument_checks import convert_refusals, parse_account_id
 from tallystick.wallet.core.upgrade_readiness import Readiness, ReadyAnswer, verify_readiness
 from tallystick.wallet.errors import Denied, NotSent, Unreachable
@@ -37,7 +37,7 @@ BANKS_LISTED_MAX = 8
 """Maximum number of bank names to list in an error message."""
 
 
-class QueriesMixin(WalletBase):
+class QueriesMixin(BankQueriesMixin):
     """The read-only methods of `Wallet`."""
 
     def _find_account(self, account: AccountId | str | None) -> AccountId | None:

@@ -18,7 +18,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Leg, Priority
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.instructions import InstructionsMixin
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -41,7 +41,7 @@ Queued: TypeAlias = QueuedPayment | Interim | Reference | PaymentId | str
 """Identifies a queued payment. An id alone names a payment of the wallet's own account."""
 
 
-class QueuesMixin(WalletBase):
+class QueuesMixin(InstructionsMixin):
     """The `Wallet` methods that send, read and manage queued payments."""
 
     async def queue_payment(
@@ -283,9 +283,7 @@ class QueuesMixin(WalletBase):
             now_ms=self._reference_time_ms(),
             priority=priority,
         )
-        return await self._sign_and_send(
-            draft, has_explicit_id=id_ is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id_ is not None)
 
     async def _fetch_queued_key(self, payment: Queued) -> PendingKey:
         """Return the fields that identify a payment, read from a verified receipt."""

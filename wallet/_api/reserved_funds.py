@@ -14,8 +14,8 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Payment
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.wallet._api.base import WalletBase
 from tallystick.wallet._api.instructions import LOOKUPS_MAX
+from tallystick.wallet._api.submission import SubmissionMixin
 from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
 from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.instruction_builder import PendingKey
@@ -25,7 +25,7 @@ from tallystick.wallet.errors import NotSent
 RECALL_LEVEL: Final = 7
 
 
-class ReservedFundsMixin(WalletBase):
+class ReservedFundsMixin(SubmissionMixin):
     """The `Wallet` methods that list and recall the payments that reserve an account's funds."""
 
     async def reserved_payments(self, holder: AccountId | str) -> list[Interim]:
@@ -107,9 +107,7 @@ class ReservedFundsMixin(WalletBase):
             id=parse_or_generate_id(id),
             now_ms=self._reference_time_ms(),
         )
-        return await self._sign_and_send(
-            draft, has_explicit_id=id is not None, wait="final", timeout_s=timeout_s
-        )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
 
 def _ledger_position(payment: Interim) -> tuple[int, int]:

@@ -286,14 +286,16 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             )
             envelope = self._build_envelope(root, roles_id)
             vacation = ChangePolicy(*envelope, True, (), (), (), vacancies, ())
-            outcome = await self._sign_and_send(vacation, id is not None, "final", timeout_s)
+            outcome = await self._sign_and_send(vacation, timeout_s, has_explicit_id=id is not None)
             if not isinstance(outcome, Settled):
                 return outcome
         if appointment is not None and appointment.deciders:
             reviewers_id = PaymentId(sha256(b"reviewers/" + roles_id).digest())
             envelope = self._build_envelope(root, reviewers_id)
             dismissal = Appoint(*envelope, (), appointment.two_above, setting_digest(appointment))
-            outcome = await self._sign_and_send(dismissal, id is not None, "final", timeout_s)
+            outcome = await self._sign_and_send(
+                dismissal, timeout_s, has_explicit_id=id is not None
+            )
         return outcome
 
     async def _fetch_grant_records(

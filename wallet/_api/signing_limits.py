@@ -11,7 +11,7 @@ from tallystick.network.proofs.signing_limits import (
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Resolve, SetSigningLimits, Transaction
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.queries import QueriesMixin
 from tallystick.wallet.argument_checks import (
     convert_refusals,
     parse_account_id,
@@ -30,7 +30,7 @@ from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.errors import NotAccepted, NotFound, NotSent
 
 
-class SigningLimitsMixin(WalletBase):
+class SigningLimitsMixin(QueriesMixin):
     """The `Wallet` methods that set and read signing limits."""
 
     async def plan_signing_limits(

@@ -16,7 +16,7 @@ from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet._api.base import WalletBase
+from tallystick.wallet._api.signing_limits import SigningLimitsMixin
 from tallystick.wallet.argument_checks import consume_new_id, convert_refusals
 from tallystick.wallet.core.approvals import sign_transaction
 from tallystick.wallet.core.outcomes import (
@@ -44,7 +44,7 @@ from tallystick.wallet.submission.retry import RetryingSubmission, Wait
 T = TypeVar("T")
 
 
-class SubmissionMixin(WalletBase):
+class SubmissionMixin(SigningLimitsMixin):
     """The `Wallet` methods for signing and submitting transactions."""
 
     def sign(self, transaction: Transaction) -> Signed:
@@ -102,9 +102,10 @@ class SubmissionMixin(WalletBase):
     async def _sign_and_send(
         self,
         transaction: Transaction,
-        has_explicit_id: bool,
-        wait: Wait,
         timeout_s: float | None,
+        *,
+        has_explicit_id: bool,
+        wait: Wait = "final",
         on_signed: Callable[[Signed], None] | None = None,
     ) -> Outcome:
         """Sign and submit a transaction.
