@@ -45,6 +45,9 @@ from tallystick.network.wire.transactions.codec import (
 UNAUTHORISED: Final = (RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS)
 """Reasons that reject only this copy of a transaction. A properly signed copy may still settle."""
 
+ID_NOT_CONSUMED_REASONS: Final = (*UNAUTHORISED, RejectReason.ID_TAKEN)
+"""Reasons for which a rejected transaction does not consume its id, the idempotency key."""
+
 _CAUSES: Final = frozenset(Cause)
 _HOLD: Final = 2  # the HOLD outcome; ALLOW (0) and REPORT (1) let a payment settle
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from msgspec import structs
 
+from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.payment_refs import get_payment_reference, is_marker
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -47,11 +48,6 @@ _CLOSED_MESSAGES: Final = {
     "expired": "the approval has expired",
     "outdated": "the account's keys changed after the approval was prepared",
 }
-_REASONS_NOT_USING_ID: Final = (
-    RejectReason.WRONG_KEYS,
-    RejectReason.UNKNOWN_ACCOUNT,
-    RejectReason.ID_TAKEN,
-)
 
 
 class ApprovalsMixin(SubmissionMixin):
@@ -239,7 +235,7 @@ class ApprovalsMixin(SubmissionMixin):
                 if is_marker(decode(receipt.transaction)):
                     message = "the payment was declined, recalled, rejected or has expired"
                     raise NotAccepted(RejectReason.ID_TAKEN, message, hint="Nothing was paid.")
-                if getattr(outcome, "reason", None) not in _REASONS_NOT_USING_ID:
+                if getattr(outcome, "reason", None) not in ID_NOT_CONSUMED_REASONS:
                     return outcome
             if approval.state == "outdated" or loop.time() >= deadline_s:
                 raise OutcomeUnknown(

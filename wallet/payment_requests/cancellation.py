@@ -7,6 +7,7 @@ marker stops no payment. It fixes the position after which a payment is too late
 
 from typing import Final
 
+from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import PaymentId
@@ -15,7 +16,7 @@ from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Proven, Rejected
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotAccepted
-from tallystick.wallet.payment_requests.request_payer import ID_NOT_CONSUMED_REASONS, PayingWallet
+from tallystick.wallet.payment_requests.request_payer import PayingWallet
 
 _CANCELLATION_TAG: Final = Tag(b"tallystick/request-cancellation")
 _NOTE: Final = b"request cancelled".ljust(32, b"\0")

@@ -18,6 +18,7 @@ from typing import Final, Protocol
 from msgspec import structs
 
 from tallystick.common.bounded_cache import BoundedCache
+from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -61,10 +62,6 @@ LOOKUP_TIMEOUT_S: Final = 3.0
 history.
 """
 
-ID_NOT_CONSUMED_REASONS: Final = frozenset(
-    {RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN}
-)
-"""Rejection reasons that do not consume the transaction's id."""
 
 HISTORY_UNAVAILABLE: Final = (
     "Nothing was sent: no reachable server can tell whether this was already paid"

@@ -5,16 +5,16 @@ value, while formulas use the stored one. The two must therefore match to the as
 place.
 """
 
-from decimal import ROUND_HALF_UP, Context, Decimal
-from typing import Final
+from decimal import Decimal
 
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.wallet.tabular.amount_parser import check_currency_matches_asset
-from tallystick.wallet.tabular.number_formats import DIGITS_MAX
+from tallystick.wallet.tabular.number_formats import (
+    DIGITS_MAX,
+    SPREADSHEET_CONTEXT,
+    round_to_places,
+)
 from tallystick.wallet.tabular.rows import Number
-
-_SPREADSHEET_CONTEXT: Final = Context(prec=DIGITS_MAX, rounding=ROUND_HALF_UP)
-_WIDE_CONTEXT: Final = Context(prec=60, rounding=ROUND_HALF_UP)
 
 
 def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
@@ -24,11 +24,11 @@ def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
     `decimals` is the asset's number of decimal places. A computed 333.3333 that is displayed as
     333.33 is read as 333.33.
     """
-    stored_amount = _SPREADSHEET_CONTEXT.plus(number.stored_value)
+    stored_amount = SPREADSHEET_CONTEXT.plus(number.stored_value)
     stored_text = _format_trimmed(stored_amount)
     displayed = number.displayed
-    payable_amount = _round_to_decimals(stored_amount, decimals)
-    if payable_amount != _round_to_decimals(number.stored_value, decimals):
+    payable_amount = round_to_places(stored_amount, decimals)
+    if payable_amount != round_to_places(number.stored_value, decimals):
         raise bad_field_error(
             f"the cell contains {number.stored_value:f}, but spreadsheets keep only {DIGITS_MAX} "
             "digits of a number: format the cell as text and enter the amount again"
@@ -43,10 +43,6 @@ def read_cell_amount(number: Number, asset: str, decimals: int) -> str:
     if displayed.number == stored_amount:  # the cell displays more decimals than the asset has
         return stored_text
     raise bad_field_error(f"the cell shows {displayed.text} but contains {stored_text}: {hint}")
-
-
-def _round_to_decimals(number: Decimal, decimals: int) -> Decimal:
-    return number.quantize(Decimal(1).scaleb(-decimals), context=_WIDE_CONTEXT)
 
 
 def _format_trimmed(number: Decimal) -> str:

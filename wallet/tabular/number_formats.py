@@ -53,7 +53,7 @@ BUILT_IN_FORMATS.update({5: "#,##0", 6: "#,##0", 7: "#,##0.00", 8: "#,##0.00"})
 DATE_FORMAT_IDS: Final = frozenset((*range(14, 23), *range(27, 37), *range(45, 48), *range(50, 59)))
 """Ids of the built-in date and time formats."""
 
-_SPREADSHEET_CONTEXT: Final = Context(prec=DIGITS_MAX, rounding=ROUND_HALF_UP)
+SPREADSHEET_CONTEXT: Final = Context(prec=DIGITS_MAX, rounding=ROUND_HALF_UP)
 _WIDE_CONTEXT: Final = Context(prec=60, rounding=ROUND_HALF_UP)
 
 _TOKEN: Final = re.compile(
@@ -101,7 +101,7 @@ class _Section:
 
 def format_number(value: Decimal, code: str) -> DisplayedNumber:
     """Return how a cell with the format `code` displays `value`."""
-    value = _SPREADSHEET_CONTEXT.plus(value)
+    value = SPREADSHEET_CONTEXT.plus(value)
     section = _select_section(value, _parse_sections(code))
     if section is None:
         return DisplayedNumber("", None)
@@ -132,7 +132,7 @@ def _format_general(value: Decimal) -> tuple[str, Decimal]:
         number = Context(prec=6, rounding=ROUND_HALF_UP).plus(value)
         return f"{number:.5E}", number
     places = max(0, GENERAL_WIDTH - 1 - digits)
-    number = _round_to_places(value, places)
+    number = round_to_places(value, places)
     text = f"{number:f}"
     return (text.rstrip("0").rstrip(".") if "." in text else text), number
 
@@ -142,10 +142,11 @@ def _apply_placeholders(value: Decimal, section: _Section) -> Decimal:
     thousands = sum(len(part) - len(part.rstrip(",")) for part in (whole, fraction))
     percents = f"{section.prefix}{section.suffix}".count("%")
     scaled = value.scaleb(2 * percents - 3 * thousands, _WIDE_CONTEXT)
-    return _round_to_places(scaled, sum(char in "#0?" for char in fraction))
+    return round_to_places(scaled, sum(char in "#0?" for char in fraction))
 
 
-def _round_to_places(value: Decimal, places: int) -> Decimal:
+def round_to_places(value: Decimal, places: int) -> Decimal:
+    """Round half up, as spreadsheets do."""
     return value.quantize(Decimal(1).scaleb(-places), context=_WIDE_CONTEXT)
 
 

@@ -8,6 +8,7 @@ about two days; the books service remembers keys permanently. The forms derive t
 from collections.abc import Iterable
 from typing import Final
 
+from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -18,11 +19,6 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import get_payment
-
-KEY_NOT_CONSUMED_REASONS: Final = frozenset(
-    {RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN}
-)
-"""Rejection reasons for which a transaction does not consume its idempotency key."""
 
 BEFORE: Final = "before"
 """Query parameter that makes the payment page say that this payment was already made and was not
@@ -43,7 +39,7 @@ def find_payment_by_key(
             raise
         return None
     # Anyone can cause a rejection for these reasons, so it does not consume the key.
-    return None if payment.reason in KEY_NOT_CONSUMED_REASONS else payment
+    return None if payment.reason in ID_NOT_CONSUMED_REASONS else payment
 
 
 def choose_attempt_key(

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Select, or_, select
 
+from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -74,12 +75,6 @@ from tallystick.services.books.queries.row_mapping import build_history_lines, b
 
 AFFECTED_PAYMENTS_MAX: Final = 2_000
 """Maximum number of payments for which `find_affected_accounts` lists the affected accounts."""
-_REASONS_NOT_USING_ID: Final = (
-    RejectReason.UNKNOWN_ACCOUNT,
-    RejectReason.WRONG_KEYS,
-    RejectReason.ID_TAKEN,
-)
-"""Rejections that do not consume the idempotency key, which may belong to another payment."""
 
 
 def list_payments(
@@ -233,7 +228,7 @@ def _select_payment(
     if isinstance(locator, LedgerPosition):
         return statement.where(columns.position == locator.position).order_by(columns.leg)
     account, payment_id = locator
-    did_not_use_id = columns.reason.in_([reason.number for reason in _REASONS_NOT_USING_ID])
+    did_not_use_id = columns.reason.in_([reason.number for reason in ID_NOT_CONSUMED_REASONS])
     return (
         statement.where(
             columns.id_end == id_suffix(payment_id),

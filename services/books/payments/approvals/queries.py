@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from sqlalchemy import ColumnElement, func, not_, or_, select
 
+from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.payment_details import is_free_text_reference, to_payment_id
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused, bad_field_error, require_present
@@ -31,10 +32,7 @@ from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import AsOf, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.decoded_transactions import SEIZE
-from tallystick.services.books.payments.duplicate_check import (
-    KEY_NOT_CONSUMED_REASONS,
-    find_payment_by_key,
-)
+from tallystick.services.books.payments.duplicate_check import find_payment_by_key
 from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.person_keys import batched
@@ -262,7 +260,7 @@ def find_id_uses(
     payments = snapshot.tables.payments.c
     query = select(payments.id, payments.position, payments.digest_end, payments.status).where(
         payments.payer == lookup_account_number(snapshot, account),
-        payments.reason.not_in([reason.number for reason in KEY_NOT_CONSUMED_REASONS]),
+        payments.reason.not_in([reason.number for reason in ID_NOT_CONSUMED_REASONS]),
         or_(payments.kind != SEIZE, payments.asset.is_(None)),  # the id is not the holder's
     )
     uses = {}

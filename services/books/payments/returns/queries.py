@@ -4,10 +4,9 @@ The bank pays a return from its own account, which the payee's token may not rea
 only the amounts, which it needs to avoid refunding the payment a second time.
 """
 
-from typing import Final
-
 from sqlalchemy import select
 
+from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.errors import Refused
@@ -19,12 +18,6 @@ from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.gaps import require_no_blocking_gap
 from tallystick.services.books.queries.name_lookup import require_readable_account
-
-_ID_NOT_CONSUMED: Final = (
-    RejectReason.UNKNOWN_ACCOUNT,
-    RejectReason.WRONG_KEYS,
-    RejectReason.ID_TAKEN,
-)
 
 
 def fetch_return_totals(
@@ -67,7 +60,7 @@ def fetch_return_totals(
             accounts.c.participant == original.participant,
             payments.payee == original.payer,
             payments.asset == original.asset,
-            payments.reason.not_in([reason.number for reason in _ID_NOT_CONSUMED]),
+            payments.reason.not_in([reason.number for reason in ID_NOT_CONSUMED_REASONS]),
         )
         .order_by(payments.position)
     ).all()
