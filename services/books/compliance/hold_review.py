@@ -37,6 +37,7 @@ from tallystick.services.books.compliance.holds.queries import require_held_paym
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, Case
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.control_signing import fetch_reviewers
 from tallystick.services.books.payments.form import SUBMITTER
 from tallystick.services.books.payments.signed_actions import (
     build_resolution,
@@ -265,7 +266,7 @@ async def _render_case(
     if page_request.viewer.is_customer:
         signers = (payer.account,)
     elif can_decide and not is_refresh:
-        signers = await _fetch_reviewers(page_request, bank, root_account)
+        signers = await fetch_reviewers(page_request, bank, root_account)
     return page_request.render_page(
         "case.html",
         details.as_of,
@@ -281,19 +282,6 @@ async def _render_case(
         fault=error_message,
         poll=None if details.case.ended else f"/waiting/{digest.hex()}",
     )
-
-
-async def _fetch_reviewers(page_request: PageRequest, bank: int, root: bytes) -> tuple[bytes, ...]:
-    """Return the bank's root account and its appointed reviewers; empty if no node responds."""
-    try:
-        appointed = await page_request.request.app[SUBMITTER].reviewers(
-            bank, page_request.identity.token
-        )
-    except (WalletError, TimeoutError) as error:
-        log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
-        return ()
-    await page_request.load_account_names(appointed)
-    return (root, *(reviewer for reviewer in appointed if reviewer != root))
 
 
 def _load_case(snapshot: ReadSnapshot, viewer: Viewer, digest: bytes) -> _CaseDetails:

@@ -56,15 +56,20 @@ async def list_signers(page_request: PageRequest) -> tuple[bytes, ...]:
     if bank is None or not can_sign(page_request):
         return ()
     root_account = account_id(page_request.terms.chain, ParticipantId(bank), 0)
+    return await fetch_reviewers(page_request, bank, root_account) or (root_account,)
+
+
+async def fetch_reviewers(page_request: PageRequest, bank: int, root: bytes) -> tuple[bytes, ...]:
+    """Return the bank's root account and its appointed reviewers; empty if no node responds."""
     try:
-        reviewers = await page_request.request.app[SUBMITTER].reviewers(
+        appointed = await page_request.request.app[SUBMITTER].reviewers(
             bank, page_request.identity.token
         )
     except (WalletError, TimeoutError) as error:
         log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
-        reviewers = ()
-    await page_request.load_account_names(reviewers)
-    return (root_account, *(reviewer for reviewer in reviewers if reviewer != root_account))
+        return ()
+    await page_request.load_account_names(appointed)
+    return (root, *(reviewer for reviewer in appointed if reviewer != root))
 
 
 async def read_bank_form(page_request: PageRequest) -> dict[str, str]:

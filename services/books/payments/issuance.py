@@ -67,9 +67,7 @@ async def prepare_issuance(page_request: PageRequest) -> web.StreamResponse:
             now_ms=page_request.now_ms,
         )
     except Refused as error:
-        return await _render_issuance_form(
-            page_request, form, error.detail or error.reason.sentence
-        )
+        return await _render_issuance_form(page_request, form, error.detail)
     if existing_payment is not None:
         return redirect_to_duplicate(existing_payment.place)
     return await render_signing_page(page_request, draft, "issue", legs=(), back="/issue")

@@ -133,11 +133,16 @@ class PageRequest:
         invalid or future date.
         """
         text = self.query_parameter("day")
-        day = self.pages.zone.parse_day(text) if text else self.today
-        if day is None:
-            raise bad_request_error(f"{text!r} is not a valid date. Use the format 2026-12-23.")
+        day = self.parse_day(text) or self.today
         if day.from_ms > self.now_ms:
             raise bad_request_error(f"{text} is in the future.")
+        return day
+
+    def parse_day(self, text: str) -> Day | None:
+        """Parse a date, which may be empty. Raises `Refused(BAD_REQUEST)` if it is invalid."""
+        day = self.pages.zone.parse_day(text)
+        if text and day is None:
+            raise bad_request_error(f"{text!r} is not a valid date. Use the format 2026-12-23.")
         return day
 
     async def run_query_for_day(

@@ -96,7 +96,7 @@ async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamRes
             )
             return redirect(_page_path(case_number))
     except Refused as error:
-        return await _render_amounts_page(page_request, error.detail or error.reason.sentence, form)
+        return await _render_amounts_page(page_request, error.detail, form)
     if plan is None or plan.failure:
         return await _render_amounts_page(page_request, _CHANGED_MESSAGE)
     return _render_seizure_page(page_request, blocked_amount, plan, case_number)

@@ -40,7 +40,6 @@ from tallystick.services.books.compliance.cases.views import (
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.web.formatting import Day
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
 
@@ -133,7 +132,7 @@ def get_nonempty_fields(page_request: PageRequest, *names: str) -> dict[str, str
 def parse_selected_period(page_request: PageRequest) -> Period:
     """Return the period of the date fields `from` and `to`, including both days."""
     first, last = (
-        _parse_day(page_request, page_request.query_parameter(name)) for name in ("from", "to")
+        page_request.parse_day(page_request.query_parameter(name)) for name in ("from", "to")
     )
     return None if first is None else first.from_ms, None if last is None else last.to_ms
 
@@ -219,12 +218,5 @@ def _parse_case_change(
         no_freeze_reason=form.get("no_freeze_reason", "") if declines_freeze else None,
         version=parse_int_param(form["version"], "version") if "version" in form else None,
     )
-    day = _parse_day(page_request, form.get("deadline", "").strip())
+    day = page_request.parse_day(form.get("deadline", "").strip())
     return case_change if day is None else replace(case_change, deadline_ms=day.to_ms - 1)
-
-
-def _parse_day(page_request: PageRequest, text: str) -> Day | None:
-    day = page_request.pages.zone.parse_day(text)
-    if text and day is None:
-        raise bad_request_error(f"{text!r} is not a valid date. Use the format 2026-12-23.")
-    return day

@@ -230,7 +230,7 @@ class ApprovalActions:
         try:
             return build_reference(transaction, self.digester).digest
         except Refused as error:
-            raise bad_field_error(error.detail or error.reason.sentence) from None
+            raise bad_field_error(error.detail) from None
 
     async def _fetch_keys(self, account: bytes) -> AccountKeys:
         if self.rules is None or not self.token:
