@@ -10,12 +10,7 @@ import typer
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.bank_payee import resolve_creditor
 from tallystick.cli.wallet_support.options import AccountArgument, Amount, Asset, Holder, Json
-from tallystick.cli.wallet_support.output import (
-    format_timestamp,
-    show_json,
-    show_pairs,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import format_timestamp, show_json, show_pairs, show_table
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.reason_codes import RejectReason
@@ -29,6 +24,7 @@ from tallystick.wallet.reads.node_reader import Balance
 app = top_level_group("account")
 
 
+Threshold = Annotated[int, typer.Option(help="Number of signatures required for a payment.")]
 Confirmed = Annotated[
     bool,
     typer.Option(
@@ -48,9 +44,7 @@ def open_(
             "key.",
         ),
     ] = None,
-    threshold: Annotated[
-        int, typer.Option(help="Number of signatures required for a payment.")
-    ] = 1,
+    threshold: Threshold = 1,
     tier: Annotated[
         int,
         typer.Option(
@@ -80,9 +74,7 @@ def replace_keys(
     key: Annotated[
         list[str], typer.Option("--key", help="New public key, in hex. Repeat for each key.")
     ],
-    threshold: Annotated[
-        int, typer.Option(help="Number of signatures required for a payment.")
-    ] = 1,
+    threshold: Threshold = 1,
     holder: Annotated[
         str,
         typer.Option(

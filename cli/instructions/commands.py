@@ -16,11 +16,7 @@ from tallystick.cli.wallet_support.options import (
     ReviewDays,
     Timeout,
 )
-from tallystick.cli.wallet_support.output import (
-    format_timestamp,
-    show_json,
-    show_pairs,
-)
+from tallystick.cli.wallet_support.output import format_timestamp, show_json, show_pairs
 from tallystick.cli.wallet_support.submission import Sending, send_and_report
 from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.wallet.client import Wallet
@@ -90,18 +86,8 @@ def authorize(
     authorization exits with 3: it is not final, and nothing has been paid yet.
     """
 
-    async def call(wallet: Wallet) -> Outcome:
-        return await wallet.authorize(
-            creditor,
-            amount,
-            asset,
-            until=timedelta(days=days),
-            capturer=capturer or None,
-            id=sender.id,
-            timeout_s=sender.timeout_s,
-        )
-
-    sender.send(call)
+    until = timedelta(days=days)
+    sender.call(Wallet.authorize, creditor, amount, asset, until=until, capturer=capturer or None)
 
 
 def capture(
