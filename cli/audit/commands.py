@@ -8,16 +8,17 @@ Each command imports its implementation lazily to keep startup fast.
 """
 
 from datetime import datetime
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from tallystick.cli.audit.extra import require_module
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.ledger.commands import KeyOption
 from tallystick.cli.operator_support.options import Json, OptionalGenesis
 from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.common.install_hint import pip_install_command
 
 audit_app = top_level_group("audit")
 
@@ -203,3 +204,10 @@ def query(
         except UnicodeDecodeError:
             fail(f"{file} is not Unicode text; save it as UTF-8")
     run_query(folder, sql or "", as_json)
+
+
+def require_module(module: str, command: str) -> None:
+    """Exit with installation instructions if `module` is not installed."""
+    if find_spec(module) is None:
+        install = pip_install_command("audit")
+        fail(f"`tallystick audit {command}` needs {module}. Install it with: {install}")

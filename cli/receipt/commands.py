@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.receipt.message_proofs import verify_saved_message
-from tallystick.cli.receipt.statement_proofs import is_statement, verify_saved_statement
 from tallystick.cli.wallet_support.options import (
     DEFAULT_GENESIS_FILE,
     TIMEOUT_S,
@@ -25,16 +23,27 @@ from tallystick.cli.wallet_support.outcome_output import build_outcome_document,
 from tallystick.cli.wallet_support.output import (
     EXIT_REJECTED,
     Finished,
+    escape_controls,
     exit_with_error,
     show_json,
+    show_pairs,
+    show_table,
 )
 from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.cli.wallet_support.submission import ExplainedOutcome, fetch_outcome_context
 from tallystick.cli.wallet_support.text_arguments import read_text_or_file
-from tallystick.cli.wallet_support.verification_output import show_verification_result
+from tallystick.cli.wallet_support.verification_output import (
+    build_check_documents,
+    show_checks,
+    show_verification_result,
+)
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.common.atomic_files import check_writable, write_output
-from tallystick.network.iso20022.message_proof import is_message_proof
+from tallystick.network.iso20022.message_proof import (
+    is_message_proof,
+    proof_from_bytes,
+    verify_message,
+)
 from tallystick.network.proofs.json_format import (
     absence_from_bytes,
     absence_to_bytes,
@@ -44,11 +53,18 @@ from tallystick.network.proofs.json_format import (
 )
 from tallystick.network.proofs.non_inclusion import verify_absence
 from tallystick.network.proofs.payment_details import ExpectedPayment
-from tallystick.network.proofs.statement_file import STATEMENT_BYTES_MAX
+from tallystick.network.proofs.statement_file import (
+    STATEMENT_BYTES_MAX,
+    AssetTotals,
+    compute_asset_totals,
+    statement_from_bytes,
+)
+from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.outcomes import Outcome
@@ -66,6 +82,11 @@ that long.
 """
 
 app = top_level_group("receipt")
+
+COLUMNS = ("asset", "opening", "came_in", "went_out", "closing")
+"""`came_in` and `went_out` are all changes of the balance, including reservations."""
+TURNOVER_COLUMNS = ("received", "paid", "reserved_change")
+"""Added if there are reservations. `received` and `paid` count only settled payments."""
 
 
 @app.command()
@@ -283,3 +304,76 @@ def find_transaction_in_file(
         f"{path} contains no transaction with {'this id' if digest is None else 'this digest'}",
         hint="Use the file written by `pay --keep`, or the journal of `pay --file`.",
     )
+
+
+def verify_saved_message(
+    content: bytes, verifier: Verifier, expected: ExpectedPayment, json: bool
+) -> int:
+    """Verify a message proof, print the result and return the exit code. Raises `Refused` if the
+    proof is malformed.
+    """
+    proof = proof_from_bytes(content)
+    verification = verifier.verify_expected_payment(verify_message(verifier, proof), expected)
+    document = proof.document.decode()
+    payment = verification.payment
+    if json:
+        result = {"verified": verification.ok, "checks": build_check_documents(verification.checks)}
+        payment_fields = {} if payment is None else {"id": payment.id.hex(), "message": document}
+        show_json(result | payment_fields)
+        return verification.exit_code
+    show_checks(verification.checks)
+    if payment is None:
+        typer.secho("NOT VERIFIED: this file proves nothing.", fg="red", bold=True)
+        return verification.exit_code
+    typer.secho("VERIFIED: this message belongs to the payment", fg="green", bold=True)
+    show_pairs(
+        {
+            "payment": payment.id.hex(),
+            "paid": f"{payment.amount} {payment.asset}",
+            "payer": payment.payer.hex(),
+            "payee": payment.payee.hex(),
+        }
+    )
+    typer.echo(escape_controls(document))
+    return verification.exit_code
+
+
+def is_statement(content: bytes) -> bool:
+    """Return whether a JSON file's leading `format` field identifies it as an account statement
+    with proofs.
+    """
+    return re.match(rb'\s*{\s*"format"\s*:\s*"tallystick/statement"', content) is not None
+
+
+def verify_saved_statement(content: bytes, genesis: Genesis, json: bool) -> int:
+    """Verify a statement with proofs, print the result and return the exit code. Raises `Refused`
+    if the statement is malformed.
+    """
+    statement = statement_from_bytes(content)
+    result = verify_statement(statement, genesis)
+    terms = Terms.of(genesis)
+    assets = compute_asset_totals(statement) if result.ok else ()
+    has_reservations = any(asset.reserved_change_minor or asset.returned_minor for asset in assets)
+    columns = (*COLUMNS, *TURNOVER_COLUMNS) if has_reservations else COLUMNS
+    rows = [_format_totals(asset, terms)[: len(columns)] for asset in assets]
+    if json:
+        totals = [dict(zip(columns, row, strict=True)) for row in rows]
+        checks = build_check_documents(result.checks)
+        show_json({"verified": result.ok, "checks": checks, "totals": totals})
+        return result.exit_code
+    show_checks(result.checks)
+    if result.ok:
+        typer.secho(f"VERIFIED: account {statement.account.hex()}", fg="green", bold=True)
+        show_table(columns, rows)
+    else:
+        typer.secho("NOT VERIFIED: this file proves nothing.", fg="red", bold=True)
+    return result.exit_code
+
+
+def _format_totals(totals: AssetTotals, terms: Terms) -> tuple[str, ...]:
+    credits_minor = totals.in_minor + totals.returned_minor
+    debits_minor = totals.opening_minor + credits_minor - totals.closing_minor
+    amounts = totals.opening_minor, credits_minor, debits_minor, totals.closing_minor
+    turnover = totals.in_minor, totals.out_minor, totals.reserved_change_minor
+    texts = (terms.text(minor, totals.asset) for minor in (*amounts, *turnover))
+    return totals.asset, *texts

@@ -11,7 +11,6 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.record.governance_history import changes
-from tallystick.cli.record.limits_table import show_limits
 from tallystick.cli.wallet_support.options import (
     DEFAULT_GENESIS_FILE,
     Force,
@@ -25,11 +24,13 @@ from tallystick.cli.wallet_support.output import (
     escape_controls,
     exit_with_error,
     show_json,
+    show_table,
 )
 from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.cli.wallet_support.verification_output import build_check_documents, show_checks
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.network.proofs.governance_records import Limit, decode_limits, limits_in_force
 from tallystick.network.proofs.state_records import (
     ProvenRecord,
     record_from_bytes,
@@ -39,6 +40,8 @@ from tallystick.network.proofs.state_records import (
 from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
+from tallystick.wallet.core.change_description import RULE_SCOPES, NameFormatter, format_limit
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Untrusted
 
 if TYPE_CHECKING:
@@ -206,3 +209,38 @@ def _label_fields(names: Sequence[str], values: Sequence[Any]) -> list[tuple[str
         (names[index] if index < len(names) else f"field {index + 1}", value)
         for index, value in enumerate(values)
     ]
+
+
+def show_limits(record: ProvenRecord, genesis: Genesis) -> None:
+    """Print a table of the current and scheduled AML limits. For each governance transaction that
+    set one, also print the command that shows who signed it.
+    """
+    height = record.block.header.height
+    limits = decode_limits(record.value)
+    active_limits = set(limits_in_force(limits, height + 1))
+    terms = Terms.of(genesis)
+    names = NameFormatter(genesis)
+
+    def build_row(limit: Limit) -> tuple[object, ...]:
+        prefix = "since" if limit in active_limits else "not yet: from"
+        return (
+            limit.asset,
+            limit.tier,
+            RULE_SCOPES.get(limit.rule, f"R{limit.rule:02}"),
+            format_limit(limit.rule, limit.limit_minor, limit.asset, terms),
+            f"{prefix} block {limit.from_height}",
+            names.short_name(limit.account) if limit.account else "the founders",
+        )
+
+    visible_limits = [
+        limit for limit in limits if limit in active_limits or limit.from_height > height + 1
+    ]
+    visible_limits.sort(key=lambda limit: (limit.asset, limit.tier, limit.rule, limit.version))
+    typer.echo(f"after block {height}, an account of each tier may send at most:")
+    show_table(
+        ("asset", "tier", "", "limit", "holds", "signed by"),
+        [build_row(limit) for limit in visible_limits],
+    )
+    changes = sorted({(limit.account, limit.id) for limit in visible_limits if limit.account})
+    for account, id_ in changes:
+        typer.echo(f"signatures: tallystick receipt show {account.hex()} {id_.hex()}")

@@ -45,7 +45,7 @@ from tallystick.services.books.supervision import pages as supervision
 from tallystick.services.books.treasury import pages as treasury
 from tallystick.services.books.treasury.queues import actions as queue_actions
 from tallystick.services.books.treasury.queues import pages as queue_page
-from tallystick.services.books.web import login, oidc_routes
+from tallystick.services.books.web import login
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import OidcSignIn
@@ -79,7 +79,6 @@ async def send_static_file(request: web.Request) -> web.StreamResponse:
 PAGES: Final[tuple[Page, ...]] = (
     *_SITE_PAGES,
     *login.PAGES,
-    *oidc_routes.PAGES,
     *downloads.PAGES,
     *payments.PAGES,
     *account_list.PAGES,

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli.audit import extra, query
+from tallystick.cli.audit import commands, query
 from tallystick.cli.audit.commands import audit_app
 from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.genesis import genesis_to_json
@@ -129,6 +129,6 @@ def test_json_report_locates_edited_row(folder: Path) -> None:
 def test_missing_extra_gives_install_hint(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, words: str
 ) -> None:
-    monkeypatch.setattr(extra, "find_spec", lambda _: None)
+    monkeypatch.setattr(commands, "find_spec", lambda _: None)
     exit_code, output = run_audit(tmp_path, words)
     assert (exit_code, pip_install_command("audit") in output) == (1, True)

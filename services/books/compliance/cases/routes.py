@@ -4,9 +4,10 @@ A case is released only after its access log entry is durable.
 """
 
 import asyncio
-from typing import Final
+from typing import Annotated, Final
 
 from aiohttp import hdrs, web
+from pydantic import Field, StrictInt
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.access_recorder import RECORDER
@@ -22,14 +23,20 @@ from tallystick.services.books.api.route_terms import (
     TIME_RANGE_PARAMS,
 )
 from tallystick.services.books.api.serializers import build_document
+from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.api.table_export import EXPORTS, XLSX_CONTENT_TYPE, send_table
-from tallystick.services.books.compliance.cases import documents, schemas
+from tallystick.services.books.compliance.cases import documents
 from tallystick.services.books.compliance.cases.access_log_routes import (
     PAGE_PARAMS,
     has_compliance_scope,
     parse_period,
 )
-from tallystick.services.books.compliance.cases.actions import CaseChange, change_case, open_case
+from tallystick.services.books.compliance.cases.actions import (
+    CaseAction,
+    CaseChange,
+    change_case,
+    open_case,
+)
 from tallystick.services.books.compliance.cases.export import export_case
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.cases.filters import (
@@ -43,12 +50,42 @@ from tallystick.services.books.compliance.cases.serializers import (
     serialize_case_summary,
 )
 from tallystick.services.books.compliance.cases.sheets import build_sheet
+from tallystick.services.books.compliance.cases.views import CaseOutcome
 from tallystick.services.books.database.officer import Officer, require_officer
 from tallystick.services.books.database.store.access_log import AccessAction
 
 _LIST_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
 
 ROUTES: Final = BooksRouteTable(refusals=(*_LIST_REFUSALS, RejectReason.NOT_FOUND))
+
+_Number = Annotated[StrictInt, Field(ge=0, lt=2**53)]
+
+
+class NewCase(Model):
+    """A request to open a case without an alert."""
+
+    account: str
+    reason: str
+
+
+class NewCaseEvent(Model):
+    """A change to a case."""
+
+    action: CaseAction
+    text: str = ""
+    """The note or the reason, up to 4,000 characters. Required except for `assign`."""
+    owner: str = ""
+    """For `assign`: the subject of the new owner's token. Empty leaves the case unassigned."""
+    deadline_ms: _Number | None = None
+    """For `set_deadline`."""
+    outcome: CaseOutcome | None = None
+    """For `decide`."""
+    alert: str = ""
+    """For `clear_hit`, `confirm_hit`, `return_payment` and `waive_step`: the id of the alert."""
+    version: _Number | None = None
+    """For `decide`: the version that you read. The request fails if an alert was added since."""
+    no_freeze_reason: str | None = None
+    """For `confirm_hit`: why the customer's accounts are not to be frozen. By default they are."""
 
 
 @ROUTES.add(
@@ -89,7 +126,7 @@ async def get_cases(request: web.Request) -> documents.PageOfCaseSummaries:
     "open_case",
     "POST /v1/cases",
     OFFICERS,
-    request=schemas.NewCase,
+    request=NewCase,
     refusals=(*SEARCH_REFUSALS, RejectReason.FOREIGN_ACCOUNT),
 )
 async def create_case(request: web.Request) -> documents.OpenedCase:
@@ -98,7 +135,7 @@ async def create_case(request: web.Request) -> documents.OpenedCase:
     """
     deps = request.app[BOOKS]
     officer = _require_officer(request)
-    body = await parse_json_body(request, schemas.NewCase)
+    body = await parse_json_body(request, NewCase)
     account = parse_account_param(body.account.strip())
     number = await open_case(deps.books, officer, account, body.reason, deps.now_ms())
     return documents.OpenedCase(number=number)
@@ -121,7 +158,7 @@ async def get_case(request: web.Request) -> documents.CaseFile:
     "change_case",
     "POST /v1/cases/{number}/history",
     OFFICERS,
-    request=schemas.NewCaseEvent,
+    request=NewCaseEvent,
     refusals=LOOKUP_REFUSALS,
 )
 async def create_case_event(request: web.Request) -> documents.CaseVersion:
@@ -133,7 +170,7 @@ async def create_case_event(request: web.Request) -> documents.CaseVersion:
     deps = request.app[BOOKS]
     officer = _require_officer(request)
     number = parse_case_number(request.match_info["number"])
-    case_change = CaseChange(**dict(await parse_json_body(request, schemas.NewCaseEvent)))
+    case_change = CaseChange(**dict(await parse_json_body(request, NewCaseEvent)))
     version = await change_case(deps.books, officer, number, case_change, deps.now_ms())
     return documents.CaseVersion(version=version)
 

@@ -1,13 +1,15 @@
 """Routes and handlers for limit rows, restrictions, customers and the replay of a limit change."""
 
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Annotated, Final, TypeVar
 
 from aiohttp import web
 from msgspec.structs import asdict
+from pydantic import StringConstraints
 
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.network.proofs.aml_findings import DECISIONS
+from tallystick.network.wire.bounds import TRANSACTION_BYTES_MAX
 from tallystick.network.wire.errors import Refused, bad_request_error, require_present
 from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import TRANSACTION
@@ -27,8 +29,9 @@ from tallystick.services.books.api.route_terms import (
     SEARCH_REFUSALS,
 )
 from tallystick.services.books.api.serializers import build_document
+from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.api.table_export import EXPORTS
-from tallystick.services.books.compliance.controls import documents, schemas
+from tallystick.services.books.compliance.controls import documents
 from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
 from tallystick.services.books.compliance.controls.limit_replay import Difference, replay_change
 from tallystick.services.books.compliance.restrictions import queries as restrictions
@@ -53,6 +56,14 @@ _BANK_PARAMS: Final = {
     **MIN_HEIGHT_PARAM,
 }
 _ACCOUNT_PARAMS: Final = {"account": "Return only what applies to this account.", **_BANK_PARAMS}
+
+
+class LimitReplayRequest(Model):
+    """A proposed change of limit rows."""
+
+    change: Annotated[str, StringConstraints(max_length=2 * TRANSACTION_BYTES_MAX)]
+    """An encoded `Change` or `ChangePolicy` in hex. It need not be signed."""
+    days: int = 30
 
 
 @ROUTES.add("limits", "GET /v1/limits", READERS, query=ASSET_PARAM | _ACCOUNT_PARAMS)
@@ -144,13 +155,13 @@ async def get_customer(request: web.Request) -> documents.Customer:
     "limit_replay",
     "POST /v1/limits/replay",
     INSTITUTIONS,
-    request=schemas.LimitReplayRequest,
+    request=LimitReplayRequest,
     query=MIN_HEIGHT_PARAM,
     refusals=SEARCH_REFUSALS,
 )
 async def replay_limit_change(request: web.Request) -> documents.LimitReplay:
     """Replay past payments under a proposed change of limits or tiers."""
-    body = await parse_json_body(request, schemas.LimitReplayRequest)
+    body = await parse_json_body(request, LimitReplayRequest)
     change = _decode_change(body.change)
     with request.app[EXPORTS].reserve(get_viewer(request).name, 1):
         replay, as_of = await read_as_viewer(request, replay_change, change, body.days)

@@ -6,7 +6,7 @@ import pytest
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.holds import payer_activity
+from tallystick.services.books.compliance.holds import queries as hold_queries
 from tallystick.services.books.compliance.holds.queries import list_ended_holds, query_held_payments
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Case
@@ -174,7 +174,7 @@ async def test_hold_entries_are_visible_per_party(database: Database) -> None:
 async def test_activity_beyond_limit_is_marked_partial(
     database: Database, monkeypatch: pytest.MonkeyPatch, sent: int, is_partial: bool
 ) -> None:
-    monkeypatch.setattr(payer_activity, "SETTLED_MAX", 2)
+    monkeypatch.setattr(hold_queries, "SETTLED_MAX", 2)
     scenario = build_held_payment_scenario()  # its released payment is the first one that counts
     scenario.fake_ledger.seal(
         *(
