@@ -28,12 +28,10 @@ from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.tables import CHUNK_ENTRIES
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.queries import (
-    PaymentQuery,
-    fetch_statement_totals,
-    history,
-    parse_named_period,
-)
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.periods import parse_named_period
+from tallystick.services.books.queries.statements import fetch_statement_totals
 from tallystick.services.db.connections import SqliteDatabase
 from vectors.examples import example_genesis
 

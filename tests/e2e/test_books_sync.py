@@ -25,7 +25,7 @@ from tallystick.services.books.database.view_models import MemberState
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.queries import list_validator_statuses
+from tallystick.services.books.queries.network_status import list_validator_statuses
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.books.sync.node_client import NodeConnections

@@ -28,7 +28,8 @@ from tallystick.services.books.database.cache.metrics import CacheMetrics
 from tallystick.services.books.database.cache.redis_cache import RedisCache
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import PaymentQuery, history, read_balances
+from tallystick.services.books.queries.account_history import history, read_balances
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.db.connections import open_database
 from tallystick.testing import free_base_port
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger, load_books

@@ -19,7 +19,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import WAIT_S, Books, ReadSnapshot
-from tallystick.services.books.queries import find_affected_accounts
+from tallystick.services.books.queries.payments import find_affected_accounts
 
 P = ParamSpec("P")
 T = TypeVar("T")

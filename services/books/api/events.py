@@ -19,10 +19,12 @@ from tallystick.services.books.database.unknown_entries import UnknownStatus
 from tallystick.services.books.database.view_models import Line, Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, history, list_entries
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.gaps import stop_before_gap
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.queries.payments import list_entries
 from tallystick.services.books.queries.pending import party_condition
 from tallystick.services.books.queries.pending_events import (
     PAYMENT,

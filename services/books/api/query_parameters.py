@@ -25,8 +25,8 @@ from tallystick.services.books.database.cursor import (
     parse_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries import (
-    PaymentQuery,
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.periods import (
     find_height_at,
     parse_named_period,
     resolve_period,

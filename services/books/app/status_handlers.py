@@ -23,7 +23,6 @@ from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, METRICS_READERS,
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.server.http.readiness import READINESS_QUERY, build_readiness_response, run_check
 from tallystick.server.http.route import model_response
-from tallystick.services.books import queries
 from tallystick.services.books.api import schemas
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer
 from tallystick.services.books.api.event_streams import STREAMS
@@ -37,6 +36,7 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.control_warnings import list_control_warnings
 from tallystick.services.books.queries.governance_changes import get_current_roles
+from tallystick.services.books.queries.network_status import list_open_alerts
 from tallystick.services.books.sync.alerts import BooksAlertKind
 from tallystick.services.books.webhooks.subscriptions import count_abandoned_deliveries
 from tallystick.services.db.connections import Database, SqliteDatabase
@@ -137,7 +137,7 @@ def _read_as_of(snapshot: ReadSnapshot) -> view_models.AsOf:
 def _read_status(
     snapshot: ReadSnapshot, viewer: Viewer
 ) -> tuple[view_models.AsOf, tuple[view_models.OpenAlert, ...]]:
-    return snapshot.as_of, queries.list_open_alerts(snapshot, viewer)
+    return snapshot.as_of, list_open_alerts(snapshot, viewer)
 
 
 def _list_banks_in_recovery(snapshot: ReadSnapshot) -> list[str]:
@@ -157,7 +157,7 @@ def _read_metrics(
     abandoned_count = count_abandoned_deliveries(snapshot.connection)
     return (
         snapshot.as_of,
-        queries.list_open_alerts(snapshot, full_viewer),
+        list_open_alerts(snapshot, full_viewer),
         abandoned_count,
         count_expiring_holds(snapshot, next_day_ms),
     )

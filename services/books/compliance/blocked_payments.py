@@ -14,7 +14,8 @@ from tallystick.services.books.database.cursor import LedgerPosition, parse_posi
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import IndexedPayment, Page
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import PaymentQuery, list_payments
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.payments import list_payments
 from tallystick.services.books.web.formatting import Day
 
 PAGE_SIZE: Final = 100

@@ -44,11 +44,9 @@ from tallystick.services.books.database.view_models import (
     Usage,
 )
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    count_rejections,
-    find_accounts_near_limit,
-    find_height_at,
-)
+from tallystick.services.books.queries.account_lookup import find_accounts_near_limit
+from tallystick.services.books.queries.bank_totals import count_rejections
+from tallystick.services.books.queries.periods import find_height_at
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.web.formatting import Day
 from tallystick.services.books.web.page_table import PageTable

@@ -46,7 +46,7 @@ from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.index.block_store.block_ranges import is_following_feed
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.index.projection.decoded_transactions import ISSUE, REDEEM
-from tallystick.services.books.queries import get_limit_usage
+from tallystick.services.books.queries.account_lookup import get_limit_usage
 from tallystick.services.books.queries.gaps import require_known_state, require_no_blocking_gap
 from tallystick.services.books.queries.periods import height_expression
 from tallystick.services.books.queries.running_totals import fetch_running_totals

@@ -32,7 +32,7 @@ from tallystick.services.books.ethereum.account_cache import AccountCache
 from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.ethereum.read_batcher import ReadBatcher
-from tallystick.services.books.queries import list_asset_codes
+from tallystick.services.books.queries.active_limits import list_asset_codes
 
 MARK_BYTES: Final = 8
 _CHEAP_METHODS: Final = frozenset({"eth_blockNumber", "eth_call", "eth_getBalance", "eth_getCode"})

@@ -12,11 +12,10 @@ from tallystick.network.proofs.governance_records import Limit
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import ChangeKind, Page, Party, SignedChange
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
+from tallystick.services.books.queries.active_limits import get_current_limits, list_asset_codes
+from tallystick.services.books.queries.governance_changes import (
     ChangeQuery,
-    get_current_limits,
     get_current_roles,
-    list_asset_codes,
     list_governance_changes,
 )
 from tallystick.services.books.web.page_table import PageTable

@@ -5,7 +5,6 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.wire.errors import bad_request_error
-from tallystick.services.books import queries
 from tallystick.services.books.api import schemas, serializers
 from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
@@ -20,6 +19,8 @@ from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.view_models import ChangeKind, Decision, Party, SignedChange
+from tallystick.services.books.queries import governance_changes
+from tallystick.services.books.queries.governance_changes import ChangeQuery
 
 ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
 
@@ -46,7 +47,7 @@ async def list_governance_changes(request: web.Request) -> schemas.Changes:
     kind = query.get("kind")
     if kind is not None and kind not in set(ChangeKind):
         raise bad_request_error(f"kind must be one of {', '.join(ChangeKind)}.")
-    change_query = queries.ChangeQuery(
+    change_query = ChangeQuery(
         kind=None if kind is None else ChangeKind(kind),
         asset=query["asset"].upper() if "asset" in query else None,
         account=parse_account_param(query["account"]) if "account" in query else None,
@@ -54,7 +55,7 @@ async def list_governance_changes(request: web.Request) -> schemas.Changes:
         limit=parse_int_param(query.get("limit", "50"), "limit"),
     )
     page = await run_query(
-        request, queries.list_governance_changes, get_viewer(request), change_query
+        request, governance_changes.list_governance_changes, get_viewer(request), change_query
     )
     return schemas.Changes.model_construct(
         changes=[_serialize_change(change) for change in page.lines],

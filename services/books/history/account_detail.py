@@ -10,11 +10,12 @@ from aiohttp import web
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.date_periods import parse_period
-from tallystick.services.books import queries
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import Line, Page, Party, Totals
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.name_lookup import (
     parties_by_number,
     require_readable_account,
@@ -79,9 +80,9 @@ async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
     """Render an account's history with the requested filters, newest first."""
     account = parse_account(page_request.request.match_info["account"])
     banks = await page_request.pages.books.load_banks()
-    assets = await page_request.run_query(queries.list_asset_codes)
+    assets = await page_request.run_query(list_asset_codes)
     filters = parse_list_filters(page_request.request.query, banks, page_request.pages.zone, assets)
-    page = await page_request.run_query(queries.history, account, filters.query)
+    page = await page_request.run_query(history, account, filters.query)
     path = f"/accounts/{account.hex()}"
     return page_request.render_page(
         "history.html",
@@ -106,7 +107,7 @@ async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
     zone = page_request.pages.zone
     today = zone.day_containing(page_request.now_ms).date
     period = page_request.query_parameter("period") or (today - timedelta(days=1)).isoformat()
-    assets = await page_request.run_query(queries.list_asset_codes)
+    assets = await page_request.run_query(list_asset_codes)
     banks = await page_request.pages.books.load_banks()
     filters = parse_list_filters(page_request.request.query, banks, zone, assets)
     statement = await page_request.run_query(load_statement, account, period, zone, filters)

@@ -17,13 +17,13 @@ from tallystick.network.wire.money import asset_decimals, parse_amount
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Position
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
+from tallystick.services.books.queries.account_balances import (
     AccountQuery,
     AccountWithBalances,
     list_accounts_with_balances,
-    list_asset_codes,
-    list_bank_positions,
 )
+from tallystick.services.books.queries.active_limits import list_asset_codes
+from tallystick.services.books.queries.bank_positions import list_bank_positions
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest

@@ -27,20 +27,21 @@ from tallystick.services.books.database.view_models import (
 )
 from tallystick.services.books.governance.pages import parse_change_filters
 from tallystick.services.books.history.account_list import parse_account_filters
-from tallystick.services.books.queries import (
-    LIMIT_MAX,
+from tallystick.services.books.queries.account_balances import (
     AccountQuery,
     AccountWithBalances,
-    ChangeQuery,
-    PaymentQuery,
     list_accounts_with_balances,
-    list_asset_codes,
-    list_governance_changes,
 )
 from tallystick.services.books.queries.account_lookup import ACCOUNTS_MAX
+from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.current_payments import list_current_payments
 from tallystick.services.books.queries.entry_advice import advice_for_entry
-from tallystick.services.books.queries.governance_changes import CHANGES_MAX
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.governance_changes import (
+    CHANGES_MAX,
+    ChangeQuery,
+    list_governance_changes,
+)
 from tallystick.services.books.web.formatting import KINDS, Day, extract_uetr
 from tallystick.services.books.web.list_filters import parse_payment_list_filters
 from tallystick.services.books.web.page_table import PageTable

@@ -29,17 +29,17 @@ from tallystick.services.books.payments.instructions import (
     load_signed_instruction,
 )
 from tallystick.services.books.payments.queue_option import QueueOffer, build_queue_offer
-from tallystick.services.books.queries import (
-    ChangeQuery,
-    get_allowance,
-    get_payment,
-    list_asset_codes,
-    list_governance_changes,
-)
+from tallystick.services.books.queries.account_lookup import get_allowance
+from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.current_payments import list_current_payments
 from tallystick.services.books.queries.entry_advice import advice_for_entry
+from tallystick.services.books.queries.governance_changes import (
+    ChangeQuery,
+    list_governance_changes,
+)
 from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.queries.payment_refs import REFUNDS_SHOWN_MAX
+from tallystick.services.books.queries.payments import get_payment
 from tallystick.services.books.queries.receipt_redaction import (
     can_read_receipt,
     fetch_visible_receipt,

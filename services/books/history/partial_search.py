@@ -14,7 +14,8 @@ from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery, list_payments
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.payments import list_payments
 from tallystick.services.books.web.formatting import extract_uetr
 from tallystick.services.personal_data.identifiers import fold_text
 

@@ -13,7 +13,6 @@ from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.parameters import parse_path_bytes
-from tallystick.services.books import queries
 from tallystick.services.books.api.dependencies import read_as_viewer
 from tallystick.services.books.api.etag_responses import set_freshness_headers
 from tallystick.services.books.api.route_table import BooksRouteTable
@@ -28,6 +27,7 @@ from tallystick.services.books.database.cursor import LedgerPosition, parse_curs
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.gaps import find_id_in_gaps
+from tallystick.services.books.queries.payments import get_payment
 from tallystick.services.books.queries.pending import find_party_outcome_position
 from tallystick.services.books.queries.receipt_redaction import fetch_visible_receipt
 
@@ -70,7 +70,7 @@ def _read_receipt(
 ) -> Receipt:
     """Return the receipt of a payment, located by its position or by (payer, payment id)."""
     try:
-        position = queries.get_payment(snapshot, viewer, locator).place
+        position = get_payment(snapshot, viewer, locator).place
     except Refused as error:
         if isinstance(locator, LedgerPosition):
             raise

@@ -11,7 +11,6 @@ from msgspec import structs
 
 from tallystick.network.wire.errors import bad_request_error
 from tallystick.server.http.parameters import parse_path_bytes
-from tallystick.services.books import queries
 from tallystick.services.books.api import documents, schemas, serializers
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, read_as_viewer, run_query
 from tallystick.services.books.api.etag_responses import etag_response
@@ -40,9 +39,13 @@ from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position, parse_cursor
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries import account_history, account_lookup
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.gaps import require_complete_blocks
 from tallystick.services.books.queries.message_details import attach_gateway_messages
-from tallystick.services.books.queries.payments import get_payment_legs
+from tallystick.services.books.queries.payments import get_payment_legs, list_payments
+from tallystick.services.books.queries.periods import find_height_at
 
 ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
 _SEARCH_PARAMS: Final = {
@@ -81,9 +84,11 @@ async def list_accounts(request: web.Request) -> schemas.Accounts:
     bank = parse_int_param(query["bank"], "bank") if "bank" in query else None
     after = parse_account_param(query["after"], "after") if "after" in query else None
     limit = parse_int_param(query.get("limit", str(_ACCOUNTS_LIMIT)), "limit")
-    if not 1 <= limit <= queries.LIMIT_MAX:
-        raise bad_request_error(f"limit must be between 1 and {queries.LIMIT_MAX}.")
-    accounts, as_of = await read_as_viewer(request, queries.list_accounts, bank, after, limit)
+    if not 1 <= limit <= LIMIT_MAX:
+        raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
+    accounts, as_of = await read_as_viewer(
+        request, account_lookup.list_accounts, bank, after, limit
+    )
     return schemas.Accounts.model_construct(
         accounts=[
             schemas.Account(
@@ -127,8 +132,8 @@ async def get_balances(request: web.Request) -> schemas.Balances:
             height = parse_height_param(query["height"], "height")
         elif "time" in query:
             time_ms = parse_time_parameter(query["time"], "time", zone)
-            height = queries.find_height_at(snapshot, time_ms)
-        balances = queries.read_balances(snapshot, viewer, account, height)
+            height = find_height_at(snapshot, time_ms)
+        balances = account_history.read_balances(snapshot, viewer, account, height)
         if "time" in query:
             require_complete_blocks(snapshot, account, height + 1, height)
         return schemas.Balances.model_construct(
@@ -162,7 +167,7 @@ async def get_history(request: web.Request) -> web.Response:
         offset = 0 if before.is_end_of_position else 1
         before_position = decode_position(before.place.position + offset)
     payment_query = replace(search_query, after=after_position, before=before_position)
-    page = await run_query(request, queries.history, get_viewer(request), account, payment_query)
+    page = await run_query(request, history, get_viewer(request), account, payment_query)
     lines = [
         serializers.serialize_history_entry(line)
         for line in page.lines
@@ -188,7 +193,7 @@ async def get_payments(request: web.Request) -> web.Response:
     def search_payments(
         snapshot: ReadSnapshot, viewer: Viewer
     ) -> view_models.Page[view_models.IndexedPayment]:
-        page = queries.list_payments(snapshot, viewer, payment_query)
+        page = list_payments(snapshot, viewer, payment_query)
         return replace(page, lines=attach_gateway_messages(snapshot, viewer, page.lines))
 
     page = await run_query(request, search_payments, get_viewer(request))
@@ -245,7 +250,7 @@ def _add_next_link(
     request: web.Request,
     response: web.Response,
     page: view_models.Page[view_models.Line] | view_models.Page[view_models.IndexedPayment],
-    payment_query: queries.PaymentQuery,
+    payment_query: PaymentQuery,
 ) -> web.Response:
     """Add a `Link` header (RFC 8288) with the URL of the next page, if there is one."""
     if page.next is not None:

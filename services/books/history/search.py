@@ -23,9 +23,11 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history.partial_search import search_partial_matches
-from tallystick.services.books.queries import PaymentQuery, list_asset_codes, list_payments
+from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.current_payments import attach_later_statuses
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.payee_names import find_payee_accounts
+from tallystick.services.books.queries.payments import list_payments
 from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.web.amount_input import parse_possible_amounts
 from tallystick.services.books.web.formatting import Day, format_long_date

@@ -37,7 +37,7 @@ from tallystick.services.books.payments.approvals.queries import (
 from tallystick.services.books.payments.form import SUBMITTER, load_payment_form_options
 from tallystick.services.books.payments.signed_actions import can_submit_transactions
 from tallystick.services.books.people.payee_directory import resolve_payee
-from tallystick.services.books.queries import list_asset_codes
+from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.web.browser_signatures import read_submit_form, recover_signer
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.page_table import PageTable

@@ -18,7 +18,7 @@ from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import get_payment
+from tallystick.services.books.queries.payments import get_payment
 
 BEFORE: Final = "before"
 """Query parameter that makes the payment page say that this payment was already made and was not

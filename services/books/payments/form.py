@@ -46,7 +46,8 @@ from tallystick.services.books.payments.duplicate_check import (
 from tallystick.services.books.payments.instructions import list_issued_assets
 from tallystick.services.books.payments.queue_option import build_queued_payment
 from tallystick.services.books.people.payee_directory import resolve_payee
-from tallystick.services.books.queries import list_accounts, list_asset_codes
+from tallystick.services.books.queries.account_lookup import list_accounts
+from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (

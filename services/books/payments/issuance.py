@@ -22,7 +22,7 @@ from tallystick.services.books.payments.signed_actions import (
     load_network_terms,
     render_signing_page,
 )
-from tallystick.services.books.queries import read_balances
+from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
 from tallystick.services.books.web.page_table import PageTable

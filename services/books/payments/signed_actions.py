@@ -21,7 +21,7 @@ from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key, payment_page_url
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VALID_MS
-from tallystick.services.books.queries import list_asset_codes
+from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,

@@ -15,14 +15,10 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.content_negotiation import choose_media_type
 from tallystick.server.http.parameters import parse_path_bytes
-from tallystick.services.books import queries
 from tallystick.services.books.api import schemas, serializers, table_export
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import set_freshness_headers
-from tallystick.services.books.api.query_parameters import (
-    read_query_params,
-    resolve_period_heights,
-)
+from tallystick.services.books.api.query_parameters import read_query_params, resolve_period_heights
 from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import (
     ACCOUNT_REFUSALS,
@@ -43,6 +39,7 @@ from tallystick.services.books.api.table_export import (
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line, Page
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.statements.periods import (
     StatementPeriod,
@@ -166,9 +163,9 @@ async def _iter_line_pages(
     books: Books, viewer: Viewer, head: StatementHead, asset: str | None
 ) -> AsyncIterator[Sequence[Line]]:
     """Yield the statement's entries in ledger order, one page at a time."""
-    payment_query: queries.PaymentQuery | None = queries.PaymentQuery(
+    payment_query: PaymentQuery | None = PaymentQuery(
         newest_first=False,
-        limit=queries.LIMIT_MAX,
+        limit=LIMIT_MAX,
         asset=asset,
     )
     while payment_query is not None:
@@ -178,7 +175,7 @@ async def _iter_line_pages(
 
 
 def _read_line_page(
-    snapshot: ReadSnapshot, viewer: Viewer, head: StatementHead, payment_query: queries.PaymentQuery
+    snapshot: ReadSnapshot, viewer: Viewer, head: StatementHead, payment_query: PaymentQuery
 ) -> Page[Line]:
     return fetch_period_lines(
         with_payee_names(snapshot), viewer, head.account, head.period, payment_query

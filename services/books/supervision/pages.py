@@ -19,16 +19,17 @@ from tallystick.services.books.database.view_models import (
     ValidatorStatus,
 )
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    list_asset_codes,
+from tallystick.services.books.queries.active_limits import list_asset_codes
+from tallystick.services.books.queries.bank_history import BankState, load_bank_history
+from tallystick.services.books.queries.bank_positions import (
     list_asset_supplies,
-    list_bank_flows,
     list_bank_positions,
+)
+from tallystick.services.books.queries.bank_totals import list_bank_flows, list_throughput
+from tallystick.services.books.queries.network_status import (
     list_open_alerts,
-    list_throughput,
     list_validator_statuses,
 )
-from tallystick.services.books.queries.bank_history import BankState, load_bank_history
 from tallystick.services.books.supervision.queries import (
     WINDOW_DAYS,
     BankReviews,

@@ -34,23 +34,14 @@ from tallystick.services.books.database.view_models import (
     Usage,
 )
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    PaymentQuery,
-    fetch_balance_curve,
-    fetch_statement_totals,
-    get_limit_usage,
-    get_payment,
-    history,
-    list_bank_positions,
-    list_payments,
-    resolve_period,
-    snapshot_as_of,
-)
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.account_lookup import get_limit_usage
 from tallystick.services.books.queries.bank_accounts import (
     derive_root_account,
     get_settlement_accounts,
 )
 from tallystick.services.books.queries.bank_history import BankState, load_bank_history
+from tallystick.services.books.queries.bank_positions import list_bank_positions
 from tallystick.services.books.queries.business_dates import (
     BusinessPeriod,
     find_assets_with_calendar,
@@ -58,17 +49,23 @@ from tallystick.services.books.queries.business_dates import (
     get_current_business_date,
 )
 from tallystick.services.books.queries.entry_advice import advice_for_entry
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.name_lookup import (
     lookup_asset_number,
     parties_by_number,
     require_readable_account,
 )
+from tallystick.services.books.queries.payments import get_payment, list_payments
+from tallystick.services.books.queries.periods import resolve_period
+from tallystick.services.books.queries.point_in_time import snapshot_as_of
 from tallystick.services.books.queries.rejection_advice import Advice
 from tallystick.services.books.queries.resubmissions import find_resubmission
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.queries.statements import (
     build_empty_totals,
+    fetch_balance_curve,
     fetch_period_balance_curve,
+    fetch_statement_totals,
 )
 from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals

@@ -15,8 +15,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_CODE
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
-from tallystick.services.books.queries import PaymentQuery
-from tallystick.services.books.queries.filters import ListView
+from tallystick.services.books.queries.filters import ListView, PaymentQuery
 from tallystick.services.books.web.formatting import Zone
 
 PAGE_SIZE: Final = 50

@@ -8,8 +8,7 @@ A user is signed in only if all of these conditions hold:
 - The user authenticated with a second factor.
 - The nodes would accept the access token. That token determines what the user may see.
 
-Routes and cookies are handled in `login`. Key discovery is shared with the node
-API.
+Routes and cookies are handled in `login`. Key discovery is shared with the node API.
 """
 
 import asyncio

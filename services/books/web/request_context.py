@@ -25,8 +25,8 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import snapshot_as_of
 from tallystick.services.books.queries.payee_names import load_account_names, with_payee_names
+from tallystick.services.books.queries.point_in_time import snapshot_as_of
 from tallystick.services.books.web.formatting import Day, Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import OidcSignIn

@@ -26,7 +26,7 @@ from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import find_height_at
+from tallystick.services.books.queries.periods import find_height_at
 
 ROUTES: Final = BooksRouteTable(has_etags=True, refusals=LOOKUP_REFUSALS)
 

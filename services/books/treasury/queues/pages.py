@@ -19,7 +19,8 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, Asset
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.control_signing import can_sign
-from tallystick.services.books.queries import list_asset_codes, list_bank_positions
+from tallystick.services.books.queries.active_limits import list_asset_codes
+from tallystick.services.books.queries.bank_positions import list_bank_positions
 from tallystick.services.books.queries.business_dates import (
     find_assets_with_calendar,
     load_current_calendar,

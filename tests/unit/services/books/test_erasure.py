@@ -16,7 +16,9 @@ from tallystick.services.books.database.cache.local_cache import QueryCache
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.store import notes, payment_references
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
-from tallystick.services.books.queries import PaymentQuery, history, list_payments
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.payments import list_payments
 from tallystick.services.db.connections import open_database
 from tallystick.services.personal_data.tables import link_records
 from tallystick.services.relay.books_source import BooksSource

@@ -19,11 +19,8 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.account_proofs import store_proof
-from tallystick.services.books.queries import fetch_statement_totals
-from tallystick.services.books.statements.periods import (
-    StatementPeriod,
-    fetch_period_turnovers,
-)
+from tallystick.services.books.queries.statements import fetch_statement_totals
+from tallystick.services.books.statements.periods import StatementPeriod, fetch_period_turnovers
 from tallystick.services.books.statements.proofs import build_proven_statement
 from tallystick.services.db.connections import Database
 from tests.books.held_payment_scenario import build_held_payment_scenario

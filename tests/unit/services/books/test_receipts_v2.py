@@ -12,7 +12,7 @@ from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import get_payment
+from tallystick.services.books.queries.payments import get_payment
 from tallystick.services.books.queries.receipt_redaction import fetch_visible_receipt
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.db.connections import Database

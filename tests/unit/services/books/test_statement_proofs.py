@@ -18,7 +18,7 @@ from tallystick.services.books.index.account_proofs import (
     find_accounts_due_for_proof,
     store_proof,
 )
-from tallystick.services.books.queries import fetch_statement_totals
+from tallystick.services.books.queries.statements import fetch_statement_totals
 from tallystick.services.books.statements import proofs as statement_proofs
 from tallystick.services.books.statements.proofs import build_proven_statement
 from tallystick.services.db.connections import Database

@@ -25,7 +25,8 @@ from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
-from tallystick.services.books.queries import PaymentQuery, history
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.payments import get_payment
 from tallystick.services.books.statements.rows import COLUMNS, StatementHead, iter_statement_rows
 from tallystick.services.books.webhooks.events import LedgerEvents

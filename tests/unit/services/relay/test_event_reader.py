@@ -8,8 +8,8 @@ import pytest
 from tallystick.services.books.api.serializers import serialize_history_entry
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import AML_REJECTION_REASONS, Viewer
-from tallystick.services.books.queries import PaymentQuery as Question
-from tallystick.services.books.queries import list_entries
+from tallystick.services.books.queries.filters import PaymentQuery as Question
+from tallystick.services.books.queries.payments import list_entries
 from tallystick.services.relay.cloud_events import Event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_random_ledger

@@ -9,7 +9,8 @@ from tallystick.services.books.api.serializers import (
     serialize_payment,
 )
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import PaymentQuery, list_entries, list_payments
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.payments import list_entries, list_payments
 from tallystick.services.db.connections import open_database
 from tests.books.ledgers import build_everyday_scenario, load_books
 

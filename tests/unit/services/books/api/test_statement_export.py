@@ -39,7 +39,7 @@ def statement_path(day: EverydayScenario, query: str) -> str:
 def test_json_jsonl_and_csv_have_same_lines(
     harness: BooksHarness, day: EverydayScenario, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("tallystick.services.books.queries.LIMIT_MAX", 3)  # many pages
+    monkeypatch.setattr("tallystick.services.books.statements.routes.LIMIT_MAX", 3)  # many pages
     token = harness.bank(day.bob)
     json_reply = harness.get(statement_path(day, ""), token)
     assert json_reply.headers["content-type"] == "application/json"

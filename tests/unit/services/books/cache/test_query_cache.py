@@ -16,14 +16,10 @@ from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.queries import (
-    PaymentQuery,
-    fetch_statement_totals,
-    history,
-    list_entries,
-    list_payments,
-    read_balances,
-)
+from tallystick.services.books.queries.account_history import history, read_balances
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.payments import list_entries, list_payments
+from tallystick.services.books.queries.statements import fetch_statement_totals
 from tallystick.services.db.connections import Database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, AccountHolder, FakeLedger, build_random_ledger

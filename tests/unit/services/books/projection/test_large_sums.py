@@ -6,11 +6,8 @@ from msgspec.structs import replace
 
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    fetch_statement_totals,
-    list_bank_flows,
-    list_throughput,
-)
+from tallystick.services.books.queries.bank_totals import list_bank_flows, list_throughput
+from tallystick.services.books.queries.statements import fetch_statement_totals
 from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, START_MS, FakeLedger, load_books, make_test_genesis
 

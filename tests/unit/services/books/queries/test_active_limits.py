@@ -13,12 +13,8 @@ from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import create_generation
-from tallystick.services.books.queries import (
-    get_current_limits,
-    get_limit_usage,
-    list_accounts,
-    list_asset_codes,
-)
+from tallystick.services.books.queries.account_lookup import get_limit_usage, list_accounts
+from tallystick.services.books.queries.active_limits import get_current_limits, list_asset_codes
 from tallystick.services.db.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, AccountHolder, FakeLedger, load_books
 

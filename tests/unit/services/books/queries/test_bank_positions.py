@@ -6,19 +6,20 @@ from functools import cache
 import pytest
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books import queries
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
+from tallystick.services.books.queries import account_balances
+from tallystick.services.books.queries.account_balances import (
     AccountQuery,
-    account_balances,
-    list_accounts,
     list_accounts_with_balances,
+)
+from tallystick.services.books.queries.account_history import read_balances
+from tallystick.services.books.queries.account_lookup import list_accounts
+from tallystick.services.books.queries.bank_positions import (
     list_asset_supplies,
     list_bank_positions,
-    read_balances,
-    snapshot_as_of,
 )
+from tallystick.services.books.queries.point_in_time import snapshot_as_of
 from tests.books.ledgers import (
     ALDER,
     BIRCH,
@@ -156,4 +157,4 @@ def test_sorting_too_many_accounts_is_refused_with_hint(
     monkeypatch.setattr(account_balances, "SORTED_MAX", 5)
     with pytest.raises(Refused, match="Filter by bank"):
         ask(list_accounts_with_balances, SUPERVISOR, AccountQuery(asset="USD"))
-    assert ask(queries.list_accounts_with_balances, SUPERVISOR, AccountQuery())
+    assert ask(list_accounts_with_balances, SUPERVISOR, AccountQuery())

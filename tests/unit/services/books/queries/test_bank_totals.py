@@ -13,11 +13,13 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    count_rejections,
+from tallystick.services.books.queries.account_lookup import (
     find_accounts_near_limit,
     get_limit_usage,
     list_accounts,
+)
+from tallystick.services.books.queries.bank_totals import (
+    count_rejections,
     list_bank_flows,
     list_throughput,
 )

@@ -14,13 +14,14 @@ from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.queries import PaymentQuery, parse_named_period
 from tallystick.services.books.queries.business_dates import (
     business_days,
     get_business_date,
     get_business_period,
     load_current_calendar,
 )
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.periods import parse_named_period
 from tallystick.services.books.statements.periods import (
     fetch_period_lines,
     fetch_period_totals,

@@ -9,7 +9,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import AsOf, Page
-from tallystick.services.books.queries import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ from sqlalchemy import update
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books import queries
 from tallystick.services.books.compliance.fraud_alerts import queries as questions
 from tallystick.services.books.compliance.fraud_alerts.dispositions import record_disposition
 from tallystick.services.books.compliance.fraud_alerts.queries import (
@@ -35,6 +34,7 @@ from tallystick.services.books.database.visibility import (
     Viewer,
     ViewerSide,
 )
+from tallystick.services.books.queries.point_in_time import snapshot_as_of
 from tests.books.fraud_alert_scenario import (
     AMOUNT,
     MANY_PAYERS,
@@ -219,9 +219,7 @@ def test_query_for_past_day_ignores_later_dispositions(populated_books, ask):
     def list_at_midnight(snapshot, reviewed):
         query = FraudAlertQuery(reviewed=reviewed, reviewed_before_ms=MIDNIGHT_MS)
         return alert_names(
-            query_fraud_alerts(
-                queries.snapshot_as_of(snapshot, MIDNIGHT_MS), ALDER_BANK, query
-            ).lines
+            query_fraud_alerts(snapshot_as_of(snapshot, MIDNIGHT_MS), ALDER_BANK, query).lines
         )
 
     set_disposition(populated_books, ALDER_BANK, "yesterday", True, MIDNIGHT_MS)

@@ -11,17 +11,18 @@ from tallystick.network.wire.transactions import NewAsset, NewLimit, NewRole, Ne
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import ChangeKind
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    ChangeQuery,
+from tallystick.services.books.queries.account_lookup import (
     find_accounts_near_limit,
-    get_current_limits,
-    get_current_roles,
     get_limit_usage,
     list_accounts,
-    list_asset_codes,
-    list_governance_changes,
-    snapshot_as_of,
 )
+from tallystick.services.books.queries.active_limits import get_current_limits, list_asset_codes
+from tallystick.services.books.queries.governance_changes import (
+    ChangeQuery,
+    get_current_roles,
+    list_governance_changes,
+)
+from tallystick.services.books.queries.point_in_time import snapshot_as_of
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, AccountHolder, FakeLedger
 from tests.unit.services.books.queries.conftest import RunQuery
 

@@ -11,15 +11,13 @@ from tallystick.services.books.compliance.holds.queries import list_ended_holds,
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Case
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    PaymentQuery,
-    fetch_statement_totals,
-    history,
-    list_entries,
-)
+from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.account_lookup import get_limit_usage
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.queries.payments import list_entries
 from tallystick.services.books.queries.point_in_time import snapshot_as_of
+from tallystick.services.books.queries.statements import fetch_statement_totals
 from tallystick.services.books.queries.turnover import compute_turnover
 from tallystick.services.db.connections import Database
 from tests.books.held_payment_scenario import build_held_payment_scenario

@@ -18,17 +18,15 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    PaymentQuery,
-    fetch_balance_curve,
-    fetch_statement_totals,
+from tallystick.services.books.queries import index_scan
+from tallystick.services.books.queries.account_history import history, read_balances
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.payments import (
     find_affected_accounts,
-    history,
-    index_scan,
     list_entries,
     list_payments,
-    read_balances,
 )
+from tallystick.services.books.queries.statements import fetch_balance_curve, fetch_statement_totals
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_random_ledger
 from tests.unit.services.books.queries.conftest import RunQuery
 

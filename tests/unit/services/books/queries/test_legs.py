@@ -16,7 +16,6 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet, Period
-from tallystick.services.books import queries
 from tallystick.services.books.compliance.controls.limit_replay import replay_change
 from tallystick.services.books.compliance.holds.queries import query_held_payments
 from tallystick.services.books.compliance.restrictions.customers import find_customer
@@ -32,12 +31,20 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.queries import PaymentQuery
+from tallystick.services.books.queries import account_history
+from tallystick.services.books.queries.account_history import read_balances
+from tallystick.services.books.queries.account_lookup import get_allowance
+from tallystick.services.books.queries.bank_positions import (
+    list_asset_supplies,
+    list_bank_positions,
+)
 from tallystick.services.books.queries.current_payments import find_reversals
+from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.limit_findings import describe_limit_finding
 from tallystick.services.books.queries.name_lookup import lookup_account_number
-from tallystick.services.books.queries.payments import get_payment_legs
+from tallystick.services.books.queries.payments import get_payment, get_payment_legs, list_entries
 from tallystick.services.books.queries.pending import PendingQuery, list_pending_payments
+from tallystick.services.books.queries.statements import fetch_statement_totals
 from tallystick.services.books.queries.turnover import compute_turnover
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.fraud.features import PaymentHistory
@@ -71,14 +78,14 @@ def read_controls(scenario, holder):
 
 
 def read_lines_at(ask, scenario, holder, name):
-    lines = ask(queries.history, SUPERVISOR, holder.account, OLDEST_FIRST).lines
+    lines = ask(account_history.history, SUPERVISOR, holder.account, OLDEST_FIRST).lines
     return [line for line in lines if line.place == scenario.places[name]]
 
 
 def test_balances_match_ledger_after_every_block(ask, scenario):
     for height, changed in enumerate(scenario.fake_ledger.changed, start=1):
         for account_id, account in changed.items():
-            for asset_balance in ask(queries.read_balances, SUPERVISOR, account_id, height):
+            for asset_balance in ask(read_balances, SUPERVISOR, account_id, height):
                 assert asset_balance.balance_minor == account.balance(asset_balance.asset.code)
 
 
@@ -90,7 +97,7 @@ def test_reserved_funds_and_totals_match_ledger(ask, scenario):
         *map(scenario.fake_ledger.get_root_holder, (CENTRAL, ALDER)),
     ):
         asset_balances, controls = (
-            ask(queries.read_balances, SUPERVISOR, holder.account),
+            ask(read_balances, SUPERVISOR, holder.account),
             read_controls(scenario, holder),
         )
         reserved = {
@@ -103,12 +110,12 @@ def test_reserved_funds_and_totals_match_ledger(ask, scenario):
             totals_by_bank[holder.bank, asset_balance.asset.code] += (
                 asset_balance.balance_minor + asset_balance.reserved_minor
             )
-    positions = ask(queries.list_bank_positions, SUPERVISOR)
+    positions = ask(list_bank_positions, SUPERVISOR)
     assert {
         (position.participant, position.asset.code): position.balance_minor
         for position in positions
     } == totals_by_bank
-    usd = ask(queries.list_asset_supplies, SUPERVISOR, 0)[-1]
+    usd = ask(list_asset_supplies, SUPERVISOR, 0)[-1]
     assert (usd.issued_minor, usd.redeemed_minor) == (15_500_00, 500_00)
 
 
@@ -128,9 +135,7 @@ def test_capture_is_counted_once_and_authorization_is_not_income(ask, scenario):
 
 def test_turnover_and_limit_usage_count_paid_amounts(ask, scenario):
     account_id, last_height = scenario.alice.account, len(scenario.fake_ledger.blocks)
-    (usd_statement,) = ask(
-        queries.fetch_statement_totals, SUPERVISOR, account_id, 1, last_height, "USD"
-    )
+    (usd_statement,) = ask(fetch_statement_totals, SUPERVISOR, account_id, 1, last_height, "USD")
     usd_turnover = ask(
         lambda snapshot: compute_turnover(
             snapshot, lookup_account_number(snapshot, account_id), usd_statement, 1, last_height
@@ -141,18 +146,16 @@ def test_turnover_and_limit_usage_count_paid_amounts(ask, scenario):
         100_08 + 95_00 + 55_00 + 100_00,
     )
     assert usd_turnover.reserved_after_minor == 33_00 + 800_00
-    used_minor = ask(queries.get_allowance, SUPERVISOR, account_id, "USD").used_minor
+    used_minor = ask(get_allowance, SUPERVISOR, account_id, "USD").used_minor
     assert used_minor == 100_08 + 120_00 + 33_00 + 7_00 + 55_00
 
 
 @pytest.mark.parametrize("newest_first", [False, True])
 def test_paging_never_splits_or_repeats_legs(ask, newest_first):
-    full_page = ask(
-        queries.list_entries, SUPERVISOR, PaymentQuery(newest_first=newest_first, limit=200)
-    )
+    full_page = ask(list_entries, SUPERVISOR, PaymentQuery(newest_first=newest_first, limit=200))
     query, paged_lines = PaymentQuery(newest_first=newest_first, limit=3), []
     while query is not None:
-        page = ask(queries.list_entries, SUPERVISOR, query)
+        page = ask(list_entries, SUPERVISOR, query)
         paged_lines, query = [*paged_lines, *page.lines], query.next(page)
     assert paged_lines == list(full_page.lines)
     assert max(Counter(line.place for line in paged_lines).values()) == 32
@@ -160,12 +163,12 @@ def test_paging_never_splits_or_repeats_legs(ask, newest_first):
 
 def test_cache_and_relay_return_same_entries(ask, populated_books, scenario):
     cached_books = Books(populated_books.books.database, scenario.fake_ledger.genesis, QueryCache())
-    lines = ask(queries.history, SUPERVISOR, scenario.alice.account, OLDEST_FIRST).lines
+    lines = ask(account_history.history, SUPERVISOR, scenario.alice.account, OLDEST_FIRST).lines
     for _ in range(2):
         assert (
             populated_books.run(
                 cached_books.run_query(
-                    queries.history, SUPERVISOR, scenario.alice.account, OLDEST_FIRST
+                    account_history.history, SUPERVISOR, scenario.alice.account, OLDEST_FIRST
                 )
             ).lines
             == lines
@@ -256,10 +259,10 @@ def test_restrictions_match_ledger(ask, scenario):
 
 
 def test_seizure_is_found_only_by_sender_id(ask, scenario):
-    seizure = ask(queries.get_payment, SUPERVISOR, scenario.places["seized"])
-    assert ask(queries.get_payment, SUPERVISOR, (scenario.authority.account, seizure.id)) == seizure
+    seizure = ask(get_payment, SUPERVISOR, scenario.places["seized"])
+    assert ask(get_payment, SUPERVISOR, (scenario.authority.account, seizure.id)) == seizure
     with pytest.raises(Refused):
-        ask(queries.get_payment, SUPERVISOR, (scenario.alice.account, seizure.id))
+        ask(get_payment, SUPERVISOR, (scenario.alice.account, seizure.id))
 
 
 def test_replay_lists_payments_affected_by_change(ask, scenario):
@@ -331,7 +334,7 @@ async def test_netting_pass_posts_credits_first(database):
         ],
     )
     books = Books(database, scenario.fake_ledger.genesis)
-    page = await books.run_query(queries.history, SUPERVISOR, alice.account, OLDEST_FIRST)
+    page = await books.run_query(account_history.history, SUPERVISOR, alice.account, OLDEST_FIRST)
     assert [(line.moved_minor, line.balance_minor) for line in page.lines] == [
         (0, 0),
         (-10_00, 0),

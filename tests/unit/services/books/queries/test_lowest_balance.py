@@ -10,13 +10,10 @@ from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection import block_writer, row_builder
-from tallystick.services.books.queries import (
-    fetch_balance_curve,
-    fetch_statement_totals,
-    running_totals,
-)
+from tallystick.services.books.queries import running_totals
 from tallystick.services.books.queries.index_scan import PositionSpan
 from tallystick.services.books.queries.running_totals import find_lowest_balance, sample_balances
+from tallystick.services.books.queries.statements import fetch_balance_curve, fetch_statement_totals
 from tests.books.ledgers import FakeLedger, build_random_ledger
 from tests.unit.services.books.queries.conftest import RunQuery
 

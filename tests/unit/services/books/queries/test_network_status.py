@@ -4,7 +4,10 @@ from dataclasses import dataclass, field
 
 from tallystick.services.books.database.view_models import AsOf, MemberState
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import list_open_alerts, list_validator_statuses
+from tallystick.services.books.queries.network_status import (
+    list_open_alerts,
+    list_validator_statuses,
+)
 from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
 from tallystick.services.books.sync.node_monitor import NodeMonitor
 from tallystick.services.db.connections import Database

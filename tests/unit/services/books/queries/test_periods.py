@@ -10,11 +10,8 @@ from tallystick.network.wire.date_periods import parse_period
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    fetch_statement_totals,
-    find_height_at,
-    parse_named_period,
-)
+from tallystick.services.books.queries.periods import find_height_at, parse_named_period
+from tallystick.services.books.queries.statements import fetch_statement_totals
 from tests.books.ledgers import ALDER, FakeLedger
 from tests.unit.services.books.queries.conftest import RunQuery
 

@@ -10,21 +10,45 @@ from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books import queries
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history.timeline import load_timeline
-from tallystick.services.books.queries import PaymentQuery
-from tallystick.services.books.queries.current_payments import list_current_payments
-from tallystick.services.books.queries.filters import ListView
-from tests.books.ledgers import (
-    ALDER,
-    BIRCH,
-    START_MS,
-    FakeLedger,
+from tallystick.services.books.queries.account_balances import (
+    AccountQuery,
+    list_accounts_with_balances,
 )
+from tallystick.services.books.queries.account_history import history, read_balances
+from tallystick.services.books.queries.account_lookup import (
+    find_accounts_near_limit,
+    get_limit_usage,
+)
+from tallystick.services.books.queries.bank_positions import (
+    list_asset_supplies,
+    list_bank_positions,
+)
+from tallystick.services.books.queries.bank_totals import (
+    count_rejections,
+    list_bank_flows,
+    list_throughput,
+)
+from tallystick.services.books.queries.current_payments import list_current_payments
+from tallystick.services.books.queries.filters import ListView, PaymentQuery
+from tallystick.services.books.queries.governance_changes import (
+    ChangeQuery,
+    list_governance_changes,
+)
+from tallystick.services.books.queries.network_status import list_validator_statuses
+from tallystick.services.books.queries.payments import (
+    find_affected_accounts,
+    get_payment,
+    list_entries,
+    list_payments,
+)
+from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.statements import fetch_balance_curve, fetch_statement_totals
+from tests.books.ledgers import ALDER, BIRCH, START_MS, FakeLedger
 from tests.unit.services.books.queries.conftest import RunQuery
 from tests.unit.services.books.queries.query_plans import SCENARIO, find_full_scans
 
@@ -78,56 +102,56 @@ def generate_query_cases() -> Iterator[tuple[str, Callable[..., Any], tuple[Any,
     for viewer in (SUPERVISOR, BANK_VIEWER, CUSTOMER_VIEWER):
         viewer_name = viewer.name
         for name, query in PAGE_QUERIES.items():
-            yield f"payments for {viewer_name}: {name}", queries.list_payments, (viewer, query)
-            yield f"entries for {viewer_name}: {name}", queries.list_entries, (viewer, query)
-            yield f"history for {viewer_name}: {name}", queries.history, (viewer, ALICE, query)
+            yield f"payments for {viewer_name}: {name}", list_payments, (viewer, query)
+            yield f"entries for {viewer_name}: {name}", list_entries, (viewer, query)
+            yield f"history for {viewer_name}: {name}", history, (viewer, ALICE, query)
         yield from generate_page_cases(viewer)
-        yield f"balances for {viewer_name}", queries.read_balances, (viewer, ALICE)
-        yield f"balances then for {viewer_name}", queries.read_balances, (viewer, ALICE, 7)
-        yield f"statement for {viewer_name}", queries.fetch_statement_totals, (viewer, ALICE, 2, 9)
+        yield f"balances for {viewer_name}", read_balances, (viewer, ALICE)
+        yield f"balances then for {viewer_name}", read_balances, (viewer, ALICE, 7)
+        yield f"statement for {viewer_name}", fetch_statement_totals, (viewer, ALICE, 2, 9)
         yield (
             f"curve for {viewer_name}",
-            queries.fetch_balance_curve,
+            fetch_balance_curve,
             (viewer, ALICE, "USD", START_MS, until_ms),
         )
         yield (
             f"payment by place for {viewer_name}",
-            queries.get_payment,
+            get_payment,
             (viewer, LedgerPosition(*SCENARIO.places["SETTLED"])),
         )
-        yield f"usage for {viewer_name}", queries.get_limit_usage, (viewer, ALICE)
+        yield f"usage for {viewer_name}", get_limit_usage, (viewer, ALICE)
         if viewer is not CUSTOMER_VIEWER:  # customers cannot see limits
-            yield f"near limits for {viewer_name}", queries.find_accounts_near_limit, (viewer,)
-            yield f"positions for {viewer_name}", queries.list_bank_positions, (viewer,)
-        yield f"flows for {viewer_name}", queries.list_bank_flows, (viewer, START_MS, until_ms)
+            yield f"near limits for {viewer_name}", find_accounts_near_limit, (viewer,)
+            yield f"positions for {viewer_name}", list_bank_positions, (viewer,)
+        yield f"flows for {viewer_name}", list_bank_flows, (viewer, START_MS, until_ms)
         yield (
             f"accounts for {viewer_name}",
-            queries.list_accounts_with_balances,
-            (viewer, queries.AccountQuery()),
+            list_accounts_with_balances,
+            (viewer, AccountQuery()),
         )
         yield (
             f"decisions for {viewer_name}",
-            queries.list_governance_changes,
-            (viewer, queries.ChangeQuery()),
+            list_governance_changes,
+            (viewer, ChangeQuery()),
         )
-        yield f"refusals for {viewer_name}", queries.count_rejections, (viewer, START_MS, until_ms)
+        yield f"refusals for {viewer_name}", count_rejections, (viewer, START_MS, until_ms)
         yield (
             f"throughput for {viewer_name}",
-            queries.list_throughput,
+            list_throughput,
             (viewer, "USD", START_MS, until_ms),
         )
-    largest_query = queries.AccountQuery(bank=ALDER, asset="USD")
+    largest_query = AccountQuery(bank=ALDER, asset="USD")
     yield (
         "a bank's largest accounts",
-        queries.list_accounts_with_balances,
+        list_accounts_with_balances,
         (BANK_VIEWER, largest_query),
     )
-    tier_query = queries.ChangeQuery(account=ALICE)
-    yield "changes of a tier", queries.list_governance_changes, (BANK_VIEWER, tier_query)
-    yield "supplies", queries.list_asset_supplies, (SUPERVISOR, START_MS)
-    yield "members", queries.list_validator_statuses, (SUPERVISOR,)
-    yield "touched", queries.find_affected_accounts, (LedgerPosition(3, 0),)
-    yield "height at a time", queries.find_height_at, (START_MS + DAY_MS,)
+    tier_query = ChangeQuery(account=ALICE)
+    yield "changes of a tier", list_governance_changes, (BANK_VIEWER, tier_query)
+    yield "supplies", list_asset_supplies, (SUPERVISOR, START_MS)
+    yield "members", list_validator_statuses, (SUPERVISOR,)
+    yield "touched", find_affected_accounts, (LedgerPosition(3, 0),)
+    yield "height at a time", find_height_at, (START_MS + DAY_MS,)
 
 
 QUERY_CASES = {name: (work, arguments) for name, work, arguments in generate_query_cases()}

@@ -10,7 +10,6 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewRole
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books import queries
 from tallystick.services.books.api.events import read_events_after
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
@@ -18,7 +17,11 @@ from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.queries import PaymentQuery
+from tallystick.services.books.queries.account_history import history, read_balances
+from tallystick.services.books.queries.bank_totals import list_bank_flows
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.payments import list_entries, list_payments
+from tallystick.services.books.queries.statements import fetch_balance_curve
 from tallystick.services.books.statements import proofs as statement_proofs
 from tallystick.services.books.treasury.queues.liquidity import get_bank_liquidity, list_gridlocks
 from tallystick.services.books.treasury.queues.queries import find_queued_payment, get_bank_queue
@@ -40,13 +43,10 @@ def fake_ledger() -> FakeLedger:
 def test_balances_match_ledger_and_are_never_negative(ask):
     for height, changed in enumerate(fake_ledger().changed, start=1):
         for account_id, account in changed.items():
-            for asset_balance in ask(queries.read_balances, SUPERVISOR, account_id, height):
+            for asset_balance in ask(read_balances, SUPERVISOR, account_id, height):
                 assert asset_balance.balance_minor == account.balance(asset_balance.asset.code)
     assert (
-        min(
-            line.balance_minor for line in ask(queries.list_entries, SUPERVISOR, OLDEST_FIRST).lines
-        )
-        >= 0
+        min(line.balance_minor for line in ask(list_entries, SUPERVISOR, OLDEST_FIRST).lines) >= 0
     )
 
 
@@ -54,7 +54,7 @@ def test_payer_sees_each_outcome_and_only_settlement_moves_money(ask):
     scenario = shared_queue_scenario()
     lines = {
         entry.place: entry
-        for entry in ask(queries.history, ALDER_VIEWER, scenario.alder.account, OLDEST_FIRST).lines
+        for entry in ask(history, ALDER_VIEWER, scenario.alder.account, OLDEST_FIRST).lines
     }
     for name, expected in {
         "ab": (Status.QUEUED, RejectReason.INSUFFICIENT_FUNDS, 0),
@@ -81,7 +81,7 @@ def test_payee_sees_only_settled_payments_in_all_event_feeds(ask):
         (Status.SETTLED, 100),
         (Status.SETTLED, 9),
     ]
-    listed = ask(queries.list_payments, BIRCH_VIEWER, OLDEST_FIRST).lines
+    listed = ask(list_payments, BIRCH_VIEWER, OLDEST_FIRST).lines
     assert {item.status for item in listed if item.payer.participant != BIRCH} == {Status.SETTLED}
     batch = ask(event_reader.read_events_after, event_reader.EventFilter(BIRCH, True), START, 1_000)
     published = [
@@ -114,7 +114,7 @@ def test_liquidity_figures_treat_netting_pass_as_one_step(ask):
     (flow,) = (
         candidate
         for candidate in ask(
-            queries.list_bank_flows, ALDER_VIEWER, january_time_ms(5, 0), january_time_ms(6, 0)
+            list_bank_flows, ALDER_VIEWER, january_time_ms(5, 0), january_time_ms(6, 0)
         )
         if candidate.payments
     )
@@ -125,7 +125,7 @@ def test_liquidity_figures_treat_netting_pass_as_one_step(ask):
         (shared_queue_scenario().cedar, 13),
     ):
         curve = ask(
-            queries.fetch_balance_curve,
+            fetch_balance_curve,
             SUPERVISOR,
             bank.account,
             "USD",

@@ -11,13 +11,9 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import (
-    PaymentQuery,
-    get_payment,
-    history,
-    list_entries,
-    list_payments,
-)
+from tallystick.services.books.queries.account_history import history
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.payments import get_payment, list_entries, list_payments
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
 from tests.unit.services.books.queries.conftest import PopulatedBooks, RunQuery
 

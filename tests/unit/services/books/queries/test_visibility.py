@@ -20,23 +20,21 @@ from tallystick.services.books.database.visibility import (
     Viewer,
     ViewerSide,
 )
-from tallystick.services.books.queries import (
-    PaymentQuery,
-    count_rejections,
-    fetch_balance_curve,
-    fetch_statement_totals,
+from tallystick.services.books.queries.account_history import history, read_balances
+from tallystick.services.books.queries.account_lookup import (
     find_accounts_near_limit,
     get_limit_usage,
-    get_payment,
-    history,
     list_accounts,
-    list_bank_flows,
-    list_entries,
-    list_open_alerts,
-    list_payments,
-    list_throughput,
-    read_balances,
 )
+from tallystick.services.books.queries.bank_totals import (
+    count_rejections,
+    list_bank_flows,
+    list_throughput,
+)
+from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.network_status import list_open_alerts
+from tallystick.services.books.queries.payments import get_payment, list_entries, list_payments
+from tallystick.services.books.queries.statements import fetch_balance_curve, fetch_statement_totals
 from tests.books.keys import create_vault
 from tests.books.ledgers import (
     ALDER,

@@ -8,17 +8,10 @@ from msgspec import json
 
 from tallystick.network.proofs.control_records import CONTROLS_RECORD, controls_key
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.transactions import (
-    NO_ACCOUNT,
-    Attest,
-    NewRole,
-    Resolve,
-    Subject,
-)
+from tallystick.network.wire.transactions import NO_ACCOUNT, Attest, NewRole, Resolve, Subject
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import Assessment, LimitSet, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.services.books import queries
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.controls.pages import USAGE
 from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
@@ -30,6 +23,8 @@ from tallystick.services.books.compliance.screening.hits import (
     ScreenedParty,
 )
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.account_history import read_balances
+from tallystick.services.books.queries.payments import get_payment
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.ledgers import ALDER, CENTRAL, load_books
@@ -208,8 +203,8 @@ async def test_recalled_hold_leaves_held_payments_list(database):
     books = await load_books(database, ledger, banks=(ALDER,))
     cases = (await books.run_query(query_held_payments, ALDER_STAFF)).cases
     assert payer.account not in [case.payment.payer.account for case in cases]
-    denied = await books.run_query(queries.get_payment, ALDER_STAFF, scenario.places["denied"])
-    balances = await books.run_query(queries.read_balances, ALDER_STAFF, payer.account)
+    denied = await books.run_query(get_payment, ALDER_STAFF, scenario.places["denied"])
+    balances = await books.run_query(read_balances, ALDER_STAFF, payer.account)
     assert (denied.reason.code, [line.balance_minor for line in balances]) == (
         "DENIED",
         [500_00] * 2,

@@ -14,13 +14,14 @@ from sqlalchemy import text, update
 from tallystick.cli.account import history as history_command
 from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books import queries
 from tallystick.services.books.api import documents
 from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.books.queries import index_scan
+from tallystick.services.books.queries.bank_totals import count_rejections
+from tallystick.services.books.queries.statements import fetch_statement_totals
 from tallystick.services.fraud.payment_source import fetch_payments_after
 from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
 from tallystick.services.iso.store.interbank_tables import PASSED
@@ -201,18 +202,14 @@ def test_asset_filter_uses_rejected_message_currency(treasurer):
 
 def test_counts_and_fraud_inputs_omit_marker_transactions(harness, ledger):
     supervisor, end_ms = Viewer("supervisor", everything=True), START_MS + 3_600_000
-    counts = harness.run(
-        harness.books.run_query(queries.count_rejections, supervisor, START_MS, end_ms)
-    )
+    counts = harness.run(harness.books.run_query(count_rejections, supervisor, START_MS, end_ms))
     assert {count.reason.code: count.payments for count in counts} == {
         "INSUFFICIENT_FUNDS": 1,
         "SAME_ACCOUNT": 1,
     }
     heights = 1, len(ledger.fake_ledger.blocks)
     totals = harness.run(
-        harness.books.run_query(
-            queries.fetch_statement_totals, supervisor, ledger.alder.account, *heights
-        )
+        harness.books.run_query(fetch_statement_totals, supervisor, ledger.alder.account, *heights)
     )
     assert {total.asset.code: total.payments for total in totals} == {"CHF": 0, "USD": 8}
     batch = harness.run(harness.books.run_query(fetch_payments_after, -1, 1_000))

@@ -11,8 +11,8 @@ from msgspec import json
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Priority
-from tallystick.services.books import queries
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_totals import list_bank_flows
 from tests.books.ledgers import ALDER
 from tests.books.page_client import PageClient, PageResponse, PagesHarness
 from tests.books.queues import (
@@ -148,7 +148,7 @@ def test_only_intraday_deadline_counts_as_timed_obligation(treasurer):
     pages.index_new_blocks()
     flows = pages.run(
         pages.books.run_query(
-            queries.list_bank_flows, supervisor, january_time_ms(5, 0), january_time_ms(6, 0)
+            list_bank_flows, supervisor, january_time_ms(5, 0), january_time_ms(6, 0)
         )
     )
     (flow,) = (flow for flow in flows if flow.participant == ALDER)
