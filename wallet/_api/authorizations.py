@@ -39,7 +39,7 @@ from tallystick.wallet.core.outcomes import (
 )
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.errors import NotFound, NotSent, WalletError, raises_sdk_errors
-from tallystick.wallet.history.pending_instructions import PendingInstructions
+from tallystick.wallet.history.responses import PendingInstructions
 from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 
 AUTHORIZATION_LIFETIME: Final = timedelta(days=7)

@@ -24,7 +24,7 @@ from tallystick.wallet.core.instruction_builder import PendingKey, Split
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference, Rejected, get_instruction
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import NotSent, OutcomeUnknown
-from tallystick.wallet.history.pending_instructions import PendingInstructions
+from tallystick.wallet.history.responses import PendingInstructions
 from tallystick.wallet.submission.retry import Wait
 
 ATTEMPTS_MAX: Final = 1_000

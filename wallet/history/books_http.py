@@ -49,14 +49,18 @@ from tallystick.wallet.history.entries import (
 )
 from tallystick.wallet.history.held_payments import CaseAnswer, CasesResponse
 from tallystick.wallet.history.line_decoder import decode_line
-from tallystick.wallet.history.pending_instructions import PendingPageResponse, PendingResponse
 from tallystick.wallet.history.receipt_checks import (
     check_period,
     log_unverifiable_entry,
     verify_history_line,
 )
-from tallystick.wallet.history.request_payments import RequestPayments, RequestPaymentsResponse
-from tallystick.wallet.history.returns import ReturnedAmountResponse
+from tallystick.wallet.history.responses import (
+    PendingPageResponse,
+    PendingResponse,
+    RequestPayments,
+    RequestPaymentsResponse,
+    ReturnedAmountResponse,
+)
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import error_from_http_response, read_json

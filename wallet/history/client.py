@@ -28,8 +28,7 @@ from tallystick.wallet.history.incoming import Incoming, stream_incoming, stream
 from tallystick.wallet.history.limit_replay import LimitReplay, request_replay
 from tallystick.wallet.history.payees import Payees
 from tallystick.wallet.history.pending_events import PendingEvent, stream_verified_events
-from tallystick.wallet.history.request_payments import RequestPayments
-from tallystick.wallet.history.returns import ReturnedAmountResponse
+from tallystick.wallet.history.responses import RequestPayments, ReturnedAmountResponse
 from tallystick.wallet.history.screening_hits import ScreeningHits
 from tallystick.wallet.history.statement_download import download_statement
 from tallystick.wallet.reads.node_reader import Reader
@@ -278,10 +277,7 @@ class BooksClient:
         """Return a stream of an account's incoming payments. See `Wallet.incoming`."""
 
         async def open_stream(cursor: str | None) -> AsyncGenerator[Entry]:
-            credentials = self._endpoints.credentials
-            timeouts = self._endpoints.patience
-            instances = await self._find_account_instances(account)
-            event_stream = BooksEventStream(instances, credentials, timeouts)
+            event_stream = await self._create_event_stream(account)
             min_height = 0
             while True:
                 payment_stream = stream_incoming(
@@ -319,13 +315,9 @@ class BooksClient:
         `Wallet.pending_events`.
         """
         start_cursor = after or await self._fetch_latest_cursor()
-        credentials = self._endpoints.credentials
-        timeouts = self._endpoints.patience
         # The books service would report an account that it has not indexed yet as foreign.
         await self._queries.wait_for_height(account, 0)
-        stream = BooksEventStream(
-            await self._find_account_instances(account), credentials, timeouts
-        )
+        stream = await self._create_event_stream(account)
         events = stream_verified_events(stream, self._checker, account, start_cursor)
         async with aclosing(events):
             async for event in events:
@@ -346,11 +338,7 @@ class BooksClient:
 
     async def events(self, account: "AccountId", after: str | None) -> AsyncGenerator[Entry]:
         """Stream all of an account's entries, unverified: incoming and outgoing, settled or not."""
-        event_stream = BooksEventStream(
-            await self._find_account_instances(account),
-            self._endpoints.credentials,
-            self._endpoints.patience,
-        )
+        event_stream = await self._create_event_stream(account)
         start_cursor = parse_numbered_cursor(after)
         lines = event_stream.stream_lines(stream_path(account), stream_start_position(after))
         async with aclosing(lines):
@@ -358,6 +346,10 @@ class BooksClient:
                 entry = line_to_entry(line)
                 if start_cursor is None or entry_sort_key(entry) > start_cursor:
                     yield self.orders.label_entry(entry)
+
+    async def _create_event_stream(self, account: "AccountId") -> BooksEventStream:
+        instances = await self._find_account_instances(account)
+        return BooksEventStream(instances, self._endpoints.credentials, self._endpoints.patience)
 
     async def _find_account_instances(self, account: "AccountId") -> tuple[EndpointEntry, ...]:
         """Return the instances that have an account's history."""

@@ -16,7 +16,7 @@ from tallystick.network.proofs.receipts import Cause, Receipt
 from tallystick.wallet.core.authorization import Authorization
 from tallystick.wallet.core.payment_request import PaymentRequest, RequestVerdict
 from tallystick.wallet.history.entries import Entry, parse_position
-from tallystick.wallet.history.request_payments import RequestPayments
+from tallystick.wallet.history.responses import RequestPayments
 from tallystick.wallet.payment_requests.cancellation import find_cancellation
 from tallystick.wallet.payment_requests.refunds import fetch_refund_totals
 from tallystick.wallet.payment_requests.request_payer import PayingWallet
