@@ -209,7 +209,7 @@ def get_payment_legs(
         position = decode_position(rows[0].position)
         rows = snapshot.connection.execute(_select_payment(snapshot, position)).all()
     legs = build_payments(snapshot, viewer, rows)
-    is_unused = not legs or (bool(snapshot.gaps) and legs[0].reason in _REASONS_NOT_USING_ID)
+    is_unused = not legs or (bool(snapshot.gaps) and legs[0].reason in ID_NOT_CONSUMED_REASONS)
     if is_unused and not isinstance(locator, LedgerPosition):
         require_readable_account(snapshot, viewer, locator[0])
         require_unused_id(snapshot, *locator)
