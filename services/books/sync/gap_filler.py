@@ -156,19 +156,30 @@ class GapFiller:
                 continue
             # The last range may extend beyond the gap, and the follower must store those first.
             await self._books.wait_for(ranges[-1].blocks[-1].header.height)
-            await self._database.write(self._store_ranges, gap, ranges)
-            gap = gap._replace(stored_from=max(gap.first, ranges[0].blocks[0].header.height))
+            if await self._database.write(self._store_ranges, gap, ranges):
+                gap = gap._replace(stored_from=max(gap.first, ranges[0].blocks[0].header.height))
+                continue
+            # Another process may be filling the same gap, so take its progress from the database.
+            current = next(
+                (each for each in await self._read_gaps() if each.last == gap.last), None
+            )
+            if current is None:
+                return
+            if current.stored_from == gap.stored_from:
+                raise OperationalError(
+                    f"the blocks before block {gap.stored_from} do not lead to the stored ones: "
+                    "their source is faulty"
+                )
+            gap = current
 
     def _store_ranges(
         self, connection: Connection, gap: Gap, ranges: Sequence[VerifiedRange]
-    ) -> None:
+    ) -> bool:
         if not base_store.store_gap_ranges(connection, gap, ranges):
-            raise OperationalError(
-                f"the blocks before block {gap.stored_from} do not lead to the stored ones: their "
-                "source is faulty, or another process is filling this gap"
-            )
+            return False
         old_ranges = [replace(block_range, epoch_step=None) for block_range in ranges]
         self._history.source.store_supplementary_data(connection, old_ranges)
+        return True
 
     async def _update_alerts(self) -> None:
         def describe_gaps(snapshot: ReadSnapshot) -> dict[str, Gap]:

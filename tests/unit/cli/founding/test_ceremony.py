@@ -19,6 +19,7 @@ from tallystick.cli.founding.exchange import write_document
 from tallystick.cli.founding.joint_governor import KeyHolder
 from tallystick.cli.founding.party_folder import PartyFolder, sign_digest
 from tallystick.cli.node.commands import node_app
+from tallystick.cli.operator_support.books_coverage import describe_banks_without_books
 from tallystick.common.clock import unix_ms
 from tallystick.common.key_source import ExternalKey
 from tallystick.network.pkcs11_session import TokenUri
@@ -496,3 +497,15 @@ def test_founding_party_can_use_keys_in_hardware_token(tmp_path: Path, hsm: Any)
     config = load_config(tmp_path / "alpha" / "node" / "node.toml")
     assert isinstance(config.vote_key, ExternalKey)
     assert not (tmp_path / "alpha" / "node" / "keys" / "vote.key").exists()
+
+
+def test_launch_lists_books_only_if_they_run(configured_root: Path) -> None:
+    path = configured_root / "alpha" / "network.json"
+    listed = json.loads(path.read_bytes())
+    for _ in range(2):
+        require_success(configure(configured_root, "alpha", "--no-books"))
+        assert json.loads(path.read_bytes())["books"] == []
+    settings = load_config(configured_root / "alpha" / "node" / "node.toml")
+    assert ", alpha, " in describe_banks_without_books(settings)
+    require_success(configure(configured_root, "alpha", "--books"))
+    assert json.loads(path.read_bytes()) == listed

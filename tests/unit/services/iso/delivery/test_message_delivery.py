@@ -9,6 +9,7 @@ from tallystick.services.books.database.store.customer_payments import (
     decrypt_customer_name,
     load_customer_payments,
 )
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.iso.delivery.message_proofs import prove
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
@@ -52,6 +53,19 @@ async def test_creditor_is_recorded_with_the_message_and_expires_with_it(fake_le
         fake_ledger.seal()
         await birch.index_and_deliver()
         assert await birch.database.read(load_customer_payments, [payment.payment]) == {}
+
+
+async def test_expired_message_is_kept_if_its_payment_may_be_in_a_gap(fake_ledger, tmp_path):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        payment, now_ms = make_outbound_payment(fake_ledger, payer, payee), fake_ledger.now_ms
+        await alder.sender.hand_over(BIRCH, [payment])
+        add_gap = define_generation_tables(1).gaps.insert().values((2, 2, now_ms, now_ms, b""))
+        await birch.database.write(lambda connection: connection.execute(add_gap))
+        fake_ledger.now_ms += 3 * 3_600_000
+        fake_ledger.seal()
+        await birch.index_and_deliver()
+        assert await birch.database.read(load_customer_payments, [payment.payment])
 
 
 async def test_delivery_works_with_postgresql_store(fake_ledger, tmp_path, server):

@@ -1,0 +1,67 @@
+"""New books start on a node that has pruned, and fill their gap from an export of its archive."""
+
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from localnet.network import BUSY_S, LocalNetwork, wait_until
+from tallystick.network.wire.genesis import Parameters
+from tallystick.testing import running_network
+from tallystick.wallet.keys.signers import LocalSigner
+from tests.e2e.commands import run_documented_command
+from tests.security.raw_client import RawHttpsClient
+
+pytestmark = pytest.mark.timeout(600)
+
+PARAMETERS = Parameters(max_validity_ms=10_000, window_ms=1_000)
+
+
+def test_new_books_find_a_pruned_payment_once_their_gap_is_filled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tallystick.services.books.sync.gap_filler.RETRY_S", 1.0)
+    with running_network(tmp_path / "net", members=1, parameters=PARAMETERS) as network:
+        monkeypatch.chdir(network.folder)
+        files, account = LocalNetwork(network.folder), network.account("bank-a")
+        network.fund(account, "100.00")
+        payee = network.open_account("bank-a", LocalSigner.generate())
+        with network.blocking_wallet("bank-a") as payer:
+            paid = payer.pay(payee, "1.25", "USD").receipt.outcome
+        config = Path("nodes/bank-a/node.toml")
+        unpruned = config.read_text()
+        network.stop_node("bank-a")
+        config.write_text(unpruned.replace("# archive =", "keep_days = 0\narchive ="))
+        network.start_node("bank-a")
+        wait_until(
+            lambda: files.status("bank-a", BUSY_S)["first"] > paid.height, "no pruning", 2 * BUSY_S
+        )
+        last = files.status("bank-a", BUSY_S)["height"]
+        network.stop_node("bank-a")
+        run_documented_command(
+            f"tallystick audit export-blocks --config {config} --from 1 --to {last} --out blocks"
+        )
+        config.write_text(config.read_text().replace("keep_days = 0", "keep_days = 7"))
+        network.start_node("bank-a")
+
+        network.start_books()
+        url, certificate = files.get_endpoint("books")
+        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), BUSY_S)
+        token = network.token("regulator")
+
+        def look_up(id_: bytes) -> int:
+            return books.call(
+                "GET", f"/v1/payments/{account.hex()}/{id_.hex()}", token=token
+            ).status
+
+        wait_until(
+            lambda: books.call("GET", "/v1/status", token=token).document.get("gaps"),
+            "the books did not start from a base state",
+            BUSY_S,
+        )
+        assert look_up(paid.id) == look_up(bytes(32)) == 503
+        run_documented_command(
+            "tallystick books fill-gaps --config books/books.toml --export blocks"
+        )
+        wait_until(lambda: look_up(paid.id) == 200, "the gap was not filled", BUSY_S)
+        assert look_up(bytes(32)) == 404
