@@ -75,6 +75,7 @@ class _Freeze(NamedTuple):
     hit: Hit
     holders: list[tuple[AccountId, bool]]
     """Each account, and whether it is linked to a customer."""
+    ledger_ms: int
 
 
 class HitEnforcement:
@@ -279,7 +280,7 @@ class HitEnforcement:
     async def _update_freezes(self, bank: int) -> bool:
         """Submit all freezes that are due to be placed or lifted, and record the results."""
         reasons: list[RejectReason | None] = []
-        for hit, holders in await self._books.run_query(self._read_due_freezes, bank):
+        for hit, holders, ledger_ms in await self._books.run_query(self._read_due_freezes, bank):
             flags = int(freezes.FREEZE_FLAGS)
             should_freeze = hit.freeze_state == "due"
             set_flags = flags if should_freeze else 0
@@ -303,17 +304,17 @@ class HitEnforcement:
                 )
                 for holder, whole_customer in targets
             ]
-            results = await self._submit(drafts)
             write = self._books.database.write_durably
-            refusals = [
+            until_ms = max((draft.valid_until_ms for draft in drafts), default=0)
+            if (attempt := await write(freezes.begin_freeze, hit, until_ms, ledger_ms)) is None:
+                continue
+            results = await self._submit(drafts)
+            refusals = (
                 reason.code
                 for reason in results
                 if reason is not None and reason is not RejectReason.NO_RESTRICTION
-            ]
-            if refusals:
-                await write(freezes.record_refusal, hit, refusals[0])
-            else:
-                await write(freezes.complete_freeze, hit)
+            )
+            await write(freezes.end_freeze, attempt, next(refusals, None))
             reasons += results
         require_accepted(reasons, harmless=(RejectReason.NO_RESTRICTION,))
         return False
@@ -327,6 +328,7 @@ class HitEnforcement:
                     (AccountId(account), find_customer(snapshot, viewer, account) is not None)
                     for account in freezes.list_accounts_to_freeze(snapshot, self._vault, bank, hit)
                 ],
+                snapshot.as_of.time_ms,
             )
             for hit in freezes.list_due_freezes(snapshot.connection, self._vault, bank)
         ]

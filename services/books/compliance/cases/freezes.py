@@ -1,7 +1,7 @@
 """Finds the accounts that a confirmed hit freezes, and whether they are frozen."""
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, select, update
 
@@ -74,14 +74,40 @@ def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hi
     return load_hits(connection, vault, bank, ids) if ids else []
 
 
-def complete_freeze(connection: Connection, hit: Hit) -> None:
-    """Record that the ledger has applied or lifted a freeze, unless the decision has changed."""
-    statement = update(HITS).filter_by(id=hit.id, freeze_state=hit.freeze_state)
-    freeze_state = "done" if hit.freeze_state == "due" else None
-    connection.execute(statement.values(freeze_state=freeze_state, freeze_refusal=None))
+class FreezeAttempt(NamedTuple):
+    """One submission of the transactions that apply or lift a hit's freeze."""
+
+    hit: Hit
+    until_ms: int
+    """Not before their deadline. It also identifies the attempt."""
+    earlier_until_ms: int
+    """The same for an earlier attempt that can still be ordered, or else 0."""
 
 
-def record_refusal(connection: Connection, hit: Hit, reason_code: str) -> None:
-    """Record why the ledger rejected a freeze or its lifting, unless the decision has changed."""
-    statement = update(HITS).filter_by(id=hit.id, freeze_state=hit.freeze_state)
-    connection.execute(statement.values(freeze_refusal=reason_code))
+def begin_freeze(
+    connection: Connection, hit: Hit, until_ms: int, ledger_ms: int
+) -> FreezeAttempt | None:
+    """Record an attempt before it is sent, or return None if the decision has changed."""
+    query = select(HITS.c.freeze_until_ms).filter_by(id=hit.id, freeze_state=hit.freeze_state)
+    if (row := connection.execute(query.with_for_update()).first()) is None:
+        return None
+    earlier_ms = row.freeze_until_ms or 0
+    until_ms = max(until_ms, earlier_ms + 2)
+    connection.execute(update(HITS).filter_by(id=hit.id).values(freeze_until_ms=until_ms))
+    return FreezeAttempt(hit, until_ms, earlier_ms if earlier_ms >= ledger_ms else 0)
+
+
+def end_freeze(connection: Connection, attempt: FreezeAttempt, refusal: str | None) -> None:
+    """Record the outcome of the latest attempt. `refusal` is the ledger's reason code, if any.
+
+    The hit stays due if its decision has changed, or if an earlier attempt may still undo this one.
+    """
+    hit, until_ms, earlier_ms = attempt
+    statement = update(HITS).filter_by(id=hit.id, freeze_until_ms=until_ms)
+    state = hit.freeze_state
+    if not (refusal or earlier_ms):
+        state = "done" if state == "due" else None
+    unchanged_hit = statement.filter_by(freeze_state=hit.freeze_state)
+    connection.execute(unchanged_hit.values(freeze_state=state, freeze_refusal=refusal))
+    # With its own value restored, the earlier attempt would count as the latest again.
+    connection.execute(statement.values(freeze_until_ms=earlier_ms + 1 if earlier_ms else None))

@@ -47,12 +47,14 @@ HITS: Final = Table(
     Column("freeze_state", String(16)),
     Column("first_approver", String(160)),
     Column("freeze_refusal", String(64)),
+    Column("freeze_until_ms", Number),
 )
 """A party's matches that are reviewed together. The case history records who decided, and why.
 
 `account` is the party's own ledger account, if it has one. `freeze_state` is a
 `hits.FreezeState`. `first_approver` is the pseudonym of an officer who wants to clear the hit.
 `freeze_refusal` is the reason code with which the ledger last rejected the freeze or its lifting.
+`freeze_until_ms` is the latest deadline of such a transaction whose outcome is unknown.
 """
 Index("screening_hits_person", HITS.c.person)
 Index("screening_hits_account", HITS.c.bank, HITS.c.account)

@@ -27,6 +27,7 @@ from tallystick.services.books.backup.screening_state import (
 )
 from tallystick.services.books.compliance.cases.blocked_amount_queries import list_blocked_amounts
 from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.cases.freezes import list_due_freezes
 from tallystick.services.books.compliance.cases.seizures import _decode_plan
 from tallystick.services.books.compliance.screening.hits import (
     BlockedPayment,
@@ -148,6 +149,37 @@ def test_confirming_hit_cancels_payments_and_freezes_linked_accounts(bank):
     events = bank.read_json(f"/v1{path}")["ledger_events"]
     assert [event["kind"] for event in events] == ["frozen", "unfrozen"]
     assert close_case(bank, path, "false_positive").status == 303
+
+
+@pytest.mark.parametrize(
+    ("name", "stale", "latest"),
+    [("Orsolya Venkrath", "clear_hit", "confirm_hit"), ("Tibor Almaquist", "", "clear_hit")],
+)
+def test_delayed_transaction_does_not_undo_a_later_decision(bank, name, stale, latest):
+    customer, delayed = list_customer(bank, name), []
+
+    async def stall(drafts):
+        delayed.extend(drafts)
+        raise OperationalError("no validator responded")
+
+    bank.decide(name, "confirm_hit")
+    if stale:
+        bank.enforce()
+        bank.decide(name, stale)
+    bank.enforcement._submit = stall
+    with pytest.raises(OperationalError):
+        bank.enforce()
+    bank.restart_service()
+    bank.decide(name, latest)
+    bank.enforce()
+    assert None in bank.harness.run(bank._submit(delayed))
+    bank.fake_ledger.now_ms += enforcement.VALID_MS
+    bank.fake_ledger.seal()
+    bank.enforce()
+    assert can_pay(bank, customer) == (latest == "clear_hit")
+    assert not bank.harness.run(
+        bank.harness.database.read(list_due_freezes, bank.harness.vault, ALDER)
+    )
 
 
 def test_declined_freeze_records_officer_and_reason(bank):

@@ -32,6 +32,7 @@ def upgrade() -> None:
     op.create_index("screening_stopped_payment", "screening_stopped", ["payment"])
     op.create_index("screening_blocked_payment", "screening_blocked", ["payment"])
     op.add_column("screening_hits", sa.Column("freeze_refusal", sa.String(64)))
+    op.add_column("screening_hits", sa.Column("freeze_until_ms", _NUMBER))
     op.add_column("screening_progress", sa.Column("is_in_force", sa.Boolean))
     op.add_column("screening_settings", sa.Column("holds_back_hits", sa.Boolean))
     op.add_column("screening_requests", sa.Column("commitment", sa.LargeBinary))
