@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 import structlog
 from sqlalchemy import (
     BigInteger,
+    Boolean,
     Column,
     Connection,
     MetaData,
@@ -42,6 +43,10 @@ GRACE_POLLS: Final = 2
 """Polls for which a holder may still renew an expired lease. A poll that a blocked event loop has
 delayed does not count, so that a busy holder keeps the job while no other instance has taken it.
 """
+YIELD_S: Final = 15.0
+"""How long an instance still counts as impaired after it has lost the lease for that reason. Some
+faults show only while the job runs.
+"""
 
 LEASES: Final = Table(
     "service_leases",
@@ -49,10 +54,12 @@ LEASES: Final = Table(
     Column("name", String(128), primary_key=True),
     Column("holder", String(32), nullable=False),
     Column("expires_ms", BigInteger, nullable=False),
+    Column("is_impaired", Boolean, nullable=False),
 )
 
 _INSERT: Final = text(
-    "INSERT INTO service_leases VALUES (:name, :holder, :expires_ms) ON CONFLICT DO NOTHING"
+    "INSERT INTO service_leases VALUES (:name, :holder, :expires_ms, :is_impaired) "
+    "ON CONFLICT DO NOTHING"
 )
 _CLOCK_QUERY: Final = text("SELECT CAST(extract(epoch FROM clock_timestamp()) * 1000 AS bigint)")
 _CREATION_LOCK: Final = int.from_bytes(b"leases")
@@ -83,9 +90,19 @@ class Lease:
 
     SQLite serves one instance. A new process therefore takes the lease at once, and keeps it until
     another process takes it, however long a renewal waits for the single writer.
+
+    A holder that `is_impaired` keeps working, but any standby that is not impaired takes over.
     """
 
-    def __init__(self, database: Database, name: str, duration_s: float = 3.0) -> None:
+    def __init__(
+        self,
+        database: Database,
+        name: str,
+        duration_s: float = 3.0,
+        is_impaired: Callable[[], bool] = bool,
+    ) -> None:
+        self._is_impaired = is_impaired
+        self._yields_until_s = -math.inf
         self._database = database
         self._name = name
         self._duration_s = duration_s
@@ -133,8 +150,12 @@ class Lease:
     async def try_acquire(self) -> bool:
         """Take or renew the lease, and return `is_held`. A database failure changes nothing."""
         started_s = time.monotonic()
+        is_impaired = self._is_impaired()
+        if self.is_held:
+            self._yields_until_s = started_s + YIELD_S if is_impaired else -math.inf
+        is_impaired |= started_s < self._yields_until_s
         try:
-            duration_s = await self._database.write(self._claim)
+            duration_s = await self._database.write(self._claim, is_impaired)
             self._held_until_s = started_s + duration_s if duration_s else -math.inf
             self._is_first_attempt = self.is_failing = False
         except OperationalError as error:
@@ -152,21 +173,21 @@ class Lease:
                 async with asyncio.timeout(self._duration_s):
                     await self._database.write(lambda connection: connection.execute(statement))
 
-    def _claim(self, connection: Connection) -> float:
+    def _claim(self, connection: Connection, is_impaired: bool = False) -> float:
         """Return for how many seconds the lease is now held: 0 if another process has it."""
         is_sqlite = connection.dialect.name == "sqlite"
         if self._is_first_attempt:
             create_lease_table(connection)
         now_ms = read_clock_ms(connection)
-        expires_ms = now_ms + int(self._duration_s * 1000)
-        renewal = update(LEASES).where(self._is_ours).values(expires_ms=expires_ms)
-        if not connection.execute(renewal).rowcount:
+        values = {"expires_ms": now_ms + int(self._duration_s * 1000), "is_impaired": is_impaired}
+        if not connection.execute(update(LEASES).where(self._is_ours).values(values)).rowcount:
             expired = select(LEASES.c.name).where(LEASES.c.name == self._name)
             if not (is_sqlite and self._is_first_attempt):
-                expired = expired.where(LEASES.c.expires_ms <= now_ms)
+                is_over = LEASES.c.expires_ms <= now_ms
+                expired = expired.where(is_over if is_impaired else is_over | LEASES.c.is_impaired)
             expired = expired.with_for_update(skip_locked=True)
             connection.execute(delete(LEASES).where(LEASES.c.name.in_(expired)))
-            row = {"name": self._name, "holder": self._holder, "expires_ms": expires_ms}
+            row = {"name": self._name, "holder": self._holder, **values}
             if not connection.execute(_INSERT, row).rowcount:
                 return 0.0
         return math.inf if is_sqlite else self._duration_s

@@ -15,8 +15,6 @@ from tallystick.services.fraud.stream_scorer import ScoringStream
 
 POLL_S: Final = 0.05
 RETRY_DELAY_S: Final = 0.5
-CUT_OFF_S: Final = 1.5
-"""How long an instance that has lost all validators keeps the lease, and then stays away."""
 
 Job: TypeAlias = Callable[[], Coroutine[object, object, None]]
 
@@ -33,16 +31,13 @@ async def run_when_active(
             await _wait_until(lambda: stream.has_caught_up)
             status.term, status.is_standby, status.is_caught_up = term or 0, False, True
             async with asyncio.TaskGroup() as group:
-                tasks = [group.create_task(job()) for job in jobs]
-                while True:
-                    await _wait_until(lambda: status.has_lost_validators)
-                    if not await _wait_until(lambda: not status.has_lost_validators, CUT_OFF_S):
-                        break
-                for task in tasks:
-                    task.cancel()
+                for job in jobs:
+                    group.create_task(job())
+                await asyncio.Event().wait()
         finally:
-            status.is_standby, stream.is_recording = True, False
-            status.screening.errors.clear()
+            status.is_standby, status.is_caught_up, stream.is_recording = True, True, False
+            for activity in status.screening.errors.keys() - {"loading lists"}:
+                del status.screening.errors[activity]
 
     async def take_over() -> int:
         await stream.take_over(lease.check_held)
@@ -50,14 +45,9 @@ async def run_when_active(
 
     await _wait_until(lambda: stream.has_caught_up)
     status.is_caught_up = not await lease.try_acquire()  # the holder has further to go
-    while True:
-        await lease.run_while_held(lead)
-        await _wait_until(lambda: not status.has_lost_validators, CUT_OFF_S)
+    await lease.run_while_held(lead)
 
 
-async def _wait_until(condition: Callable[[], bool], timeout_s: float = float("inf")) -> bool:
-    """Return True once `condition` holds, or False after `timeout_s`."""
-    deadline_s = asyncio.get_running_loop().time() + timeout_s
-    while not condition() and asyncio.get_running_loop().time() < deadline_s:  # noqa: ASYNC110
+async def _wait_until(condition: Callable[[], bool]) -> None:
+    while not condition():  # noqa: ASYNC110
         await asyncio.sleep(POLL_S)
-    return condition()

@@ -40,17 +40,17 @@ class FraudServiceStatus(Collector):
     """Whether the service is going to connect to the validators, but has not begun."""
     validators: dict[str, bool | None] = field(default_factory=dict)
     """Whether each validator serves payments to this service. None during the first attempt."""
-    was_connected: bool = False
     is_standby: bool = False
     term: int = 0
     """The database's time, in Unix ms, at which this instance last became the active one."""
     lacks_lists: bool = False
     """Whether the ledger wants the bank's payments screened, but the bank has no list."""
 
-    @property
-    def has_lost_validators(self) -> bool:
-        """Whether the service once reached a validator, and now reaches none."""
-        return self.was_connected and set(self.validators.values()) == {False}
+    def is_impaired(self) -> bool:
+        """Return whether the instance lacks something that a standby may have."""
+        is_cut_off = set(self.validators.values()) == {False}
+        has_list_error = "loading lists" in self.screening.errors
+        return is_cut_off or has_list_error or bool(self.key_problem or self.rule_errors)
 
     @property
     def connected_validator_count(self) -> int:

@@ -1,7 +1,7 @@
 """Stores each payment before it is assessed, so that the next active instance counts it too.
 
-The write is fenced. An instance that has been superseded can therefore return no assessment that
-its successor does not know. SQLite serves one instance, so nothing is stored there.
+The write is fenced and durable. No instance can therefore return an assessment that its successor
+does not know, even after a database failover. SQLite serves one instance, so nothing is stored.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -56,7 +56,7 @@ class InFlightStore:
             fence(connection)
             connection.execute(statement, rows)
 
-        await self._database.write(write)
+        await self._database.write_durably(write)
 
 
 def delete_in_flight(connection: Connection, suffixes: Sequence[int], now_ms: int) -> None:

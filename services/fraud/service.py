@@ -197,7 +197,8 @@ async def _plan_instance_jobs(
     handler: ScoreRequestHandler | None,
 ) -> list[Job]:
     """Load the lists. Return the jobs that follow them, and that compete for the lease."""
-    lease, account = Lease(database, f"fraud {config.account}"), bytes.fromhex(config.account)
+    lease = Lease(database, f"fraud {config.account}", is_impaired=stream.progress.is_impaired)
+    account = bytes.fromhex(config.account)
     active_jobs: list[Job] = []
     jobs: list[Job] = [partial(run_when_active, lease, database, stream, active_jobs)]
     if screener is None:

@@ -152,7 +152,7 @@ class ValidatorPolling:
                 self._log_error(validator.name, str(error))
                 await asyncio.sleep(RECONNECT_DELAY_S)
                 continue
-            self._status.validators[validator.name] = self._status.was_connected = True
+            self._status.validators[validator.name] = True
             self._log_error(validator.name, "")
             reply = None if request is None or is_standby else await self.assess_batch(request)
             # A node of an earlier release gives batches to a standby, so it is not asked again.

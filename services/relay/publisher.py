@@ -84,6 +84,10 @@ class RelayStatus:
         """Record the latest block in the books database."""
         self.books_height, self.books_ms = newest.height, newest.time_ms
 
+    def lacks_kafka(self) -> bool:
+        """Return whether publishing is blocked because Kafka is unavailable."""
+        return self.blocked_reason == KAFKA_UNAVAILABLE
+
     @property
     def lag_blocks(self) -> int:
         return 0 if self.is_standby else max(0, self.books_height - self.published.height)

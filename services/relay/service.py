@@ -97,7 +97,9 @@ async def _serve(
         )
         try:
             if config.standby:
-                await run_with_standbys(relay, Lease(database, f"relay {config.topic}"[:128]), once)
+                name = f"relay {config.topic}"[:128]
+                lease = Lease(database, name, is_impaired=progress.lacks_kafka)
+                await run_with_standbys(relay, lease, once)
             else:
                 await relay.run(once)
         except asyncio.CancelledError:

@@ -132,11 +132,17 @@ async def follow(
     all_nodes = NodeConnections(replace(config, follow=()), network)
     status_source = HttpStatusSource(config, network)
     genesis = network.genesis
+    selector = NodeSelector(connections.nodes)
+
+    def is_cut_off() -> bool:
+        return selector.is_cut_off()  # the current term's selector
+
     # Each format has its own lease, so that a new release rebuilds while the old one still indexes.
-    lease = Lease(database, f"follower {FORMAT}")
+    lease = Lease(database, f"follower {FORMAT}", is_impaired=is_cut_off)
 
     async def index() -> None:
-        selector = NodeSelector(connections.nodes)
+        nonlocal selector
+        selector = NodeSelector(connections.nodes)  # without the backoffs of an earlier term
         gap_filler = create_gap_filler(Books(database, genesis), config, all_nodes)
         skip_gap = partial(gap_filler.continue_from_base, all_nodes)
         feed = None

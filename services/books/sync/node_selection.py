@@ -37,6 +37,8 @@ and a deliberately slow one would otherwise use most of the time.
 HEDGE_S: Final = 2.0
 """How long to wait for the newest block before a further node is queried in parallel. An idle
 network makes one a second, and clients wait only five seconds for the books service to index it."""
+CUT_OFF_S: Final = 3.0
+"""How long a request for blocks may take before a standby gets the chance to do better."""
 
 log = structlog.get_logger("tallystick.books")
 
@@ -91,11 +93,25 @@ class NodeSelector:
         self._hedge_s = hedge_s
         self._tip: int | None = None
         """The height in the last response; None if the last request failed."""
+        self._waiting_since_s: float | None = None
+        """When the running call of `fetch_blocks` began."""
 
     async def fetch_blocks(self, first_height: int, wait_ms: int) -> BlockResponse:
         """Request blocks from height `first_height` until a node responds. Raises
         `HistoryUnavailable` if no node has them.
         """
+        self._waiting_since_s = self._clock_s()
+        try:
+            return await self._fetch_from_any_node(first_height, wait_ms)
+        finally:
+            self._waiting_since_s = None
+
+    def is_cut_off(self) -> bool:
+        """Return whether no node has sent a response for `CUT_OFF_S`."""
+        since_s = self._waiting_since_s
+        return since_s is not None and self._clock_s() - since_s > CUT_OFF_S
+
+    async def _fetch_from_any_node(self, first_height: int, wait_ms: int) -> BlockResponse:
         while True:
             candidate = await self._choose_candidate(first_height)
             # Hedge only at the tip: two large responses could both time out on a slow link.

@@ -101,12 +101,26 @@ async def test_only_sqlite_lets_a_new_process_take_a_held_lease(database, url):
     assert await standby.try_acquire()
 
 
+async def test_impaired_holder_yields_only_to_a_healthy_standby(postgres):
+    _, database = postgres
+    impaired = {"first", "second"}
+    first, second = (
+        Lease(database, "job", 600, lambda name=name: name in impaired)
+        for name in ("first", "second")
+    )
+    assert [await lease.try_acquire() for lease in (first, second, first)] == [True, False, True]
+    impaired.remove("second")
+    assert [await lease.try_acquire() for lease in (second, first)] == [True, False]
+    impaired ^= {"first", "second"}  # as a standby, the first cannot tell that its fault remains
+    assert [await lease.try_acquire() for lease in (second, first)] == [True, False]
+
+
 async def test_work_stops_when_the_lease_cannot_be_renewed(postgres, monkeypatch):
     _, database = postgres
     lease, events = Lease(database, "job", 1), asyncio.Queue()
     async with running(lease, events):
         assert await events.get() == "started"
-        monkeypatch.setattr(database, "write", lambda work: asyncio.Event().wait())
+        monkeypatch.setattr(database, "write", lambda *_: asyncio.Event().wait())
         assert await events.get() == "cancelled"
 
 

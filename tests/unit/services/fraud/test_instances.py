@@ -16,6 +16,7 @@ from tallystick.services.books.database.store.fraud_tables import IN_FLIGHT
 from tallystick.services.db.connections import open_database
 from tallystick.services.db.leases import Lease, LeaseLost
 from tallystick.services.fraud.config import MonitoredBank
+from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.model_approval import LOG_FILE
 from tallystick.services.fraud.models.model_store import load_model
 from tallystick.services.fraud.monitoring.monitor import start_monitor
@@ -109,7 +110,7 @@ async def test_standby_follows_recorded_results_and_continues_them(bank):
     assert (standby.progress.payments, report.payments, report.differ) == (1, 15, ())
 
 
-async def test_successor_counts_payments_in_flight_and_predecessor_is_fenced(server):
+async def test_successor_counts_payments_in_flight_and_predecessor_is_fenced(server, monkeypatch):
     database = open_database(server.create_database())
     text = build_rule_file("sent_24h > 150", fields='asset = "USD"\naction = "hold"', bank=ALDER)
 
@@ -132,7 +133,9 @@ async def test_successor_counts_payments_in_flight_and_predecessor_is_fenced(ser
             ledger = bank.fake_ledger
             payments = [ledger.make_transfer(bank.alice, bank.bob, 100_00) for _ in range(2)]
             first = await start_instance()
-            assert await is_held(first, payments[0]) is False
+            with monkeypatch.context() as patch:
+                patch.setattr(database, "write", None)  # a database failover can lose such a write
+                assert await is_held(first, payments[0]) is False
             second = await start_instance()
             with pytest.raises(LeaseLost):
                 await is_held(first, payments[1])
@@ -143,3 +146,9 @@ async def test_successor_counts_payments_in_flight_and_predecessor_is_fenced(ser
             assert await database.read(lambda connection: connection.scalar(count)) == 0
     finally:
         await database.close()
+
+
+def test_instance_without_validators_signer_or_rules_is_impaired():
+    assert not FraudServiceStatus(validators={"a": False, "b": True}).is_impaired()
+    for fault in ({"validators": {"a": False}}, {"key_problem": "no signer"}, {"rule_errors": 1}):
+        assert FraudServiceStatus(**fault).is_impaired()

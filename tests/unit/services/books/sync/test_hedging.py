@@ -54,3 +54,17 @@ async def test_backlog_is_fetched_without_hedging() -> None:
     a.responsive.set()
     assert (await task).sender.name == "a"
     assert b.asked == []
+
+
+async def test_selector_is_cut_off_while_no_node_responds() -> None:
+    node, now_s = FakeNode("a"), 0.0
+    node.responsive.clear()
+    selector = NodeSelector([node], lambda: now_s)
+    request = asyncio.create_task(selector.fetch_blocks(1, 0))
+    await asyncio.sleep(0)
+    assert not selector.is_cut_off()
+    now_s = 4.0
+    assert selector.is_cut_off()
+    node.responsive.set()
+    await request
+    assert not selector.is_cut_off()
