@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 import structlog
@@ -18,9 +19,13 @@ from tallystick.services.iso.worker import GatewayWorker
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import find_signer_problem
+from tallystick.wallet.transport.endpoints import Silent
 
 CHECK_INTERVAL_S: Final = 5.0
 """The pause between two checks."""
+NODE_POLL_S: Final = 0.5
+NODE_TIMEOUT_S: Final = 2.0
+"""How long the nodes have to respond while claimed messages are waiting for them."""
 UNACKNOWLEDGED_MAX: Final = 1_000_000
 """Number of responses in the outbox above which no further message is accepted."""
 START_CHECK_S: Final = 2.0
@@ -41,13 +46,14 @@ class Monitor:
 
     async def run(self) -> None:
         """Run the checks periodically until cancelled."""
-        signer_checks = asyncio.create_task(self._watch_signer())
+        watchers = [asyncio.create_task(job) for job in (self._watch_signer(), self._watch_nodes())]
         try:
             while True:
                 await self.check()
                 await asyncio.sleep(CHECK_INTERVAL_S)
         finally:
-            signer_checks.cancel()
+            for task in watchers:
+                task.cancel()
 
     async def check_startup_credentials(self) -> None:
         """Check the credentials before the gateway reports that it runs, unless that takes long."""
@@ -95,15 +101,31 @@ class Monitor:
         is_full = outbox_store.has_more_entries_than(connection, UNACKNOWLEDGED_MAX, "out")
         return owner is None or owner.account == self.wallet.account, is_full
 
-    async def _does_any_node_respond(self) -> bool:
-        with suppress(WalletError, TimeoutError):
-            async with asyncio.timeout(LOOKUP_S):
-                return any(node.status for node in await self.wallet.status())
-        return False
+    async def _watch_nodes(self) -> None:
+        """Notice soon that no node responds, so that other instances get the claimed messages."""
+        while True:
+            await asyncio.sleep(NODE_POLL_S)
+            if self.worker.has_slow_claims or self.worker.is_cut_off:
+                self.worker.is_cut_off = not await self._does_any_node_respond(NODE_TIMEOUT_S)
+
+    async def _does_any_node_respond(self, timeout_s: float) -> bool:
+        endpoints = self.wallet.endpoints
+        probe = partial(endpoints.exchange, method="GET", path="/healthz", body=None)
+        probes = [asyncio.create_task(probe(node, timeout_s=timeout_s)) for node in endpoints.all]
+        try:
+            for response in asyncio.as_completed(probes):
+                with suppress(Silent, WalletError):
+                    await response
+                    return True
+            return False
+        finally:
+            for task in probes:
+                task.cancel()
+            await asyncio.gather(*probes, return_exceptions=True)
 
     async def _check_credentials(self) -> None:
         error = await find_credential_error(self.wallet)
-        self.worker.is_cut_off = error is None and not await self._does_any_node_respond()
+        self.worker.is_cut_off = error is None and not await self._does_any_node_respond(LOOKUP_S)
         if error is None or error == self.worker.credential_error:
             return
         self.worker.credential_error = error

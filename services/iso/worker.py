@@ -122,6 +122,12 @@ class GatewayWorker:
         is_recent = time.monotonic() - self._error_s < RECHECK_MS / 1_000
         return self.signer_error or self.credential_error or (self._error if is_recent else "")
 
+    @property
+    def has_slow_claims(self) -> bool:
+        """Whether a batch that another instance could take over has outlasted a renewal."""
+        oldest_s = min(self._in_progress.values(), default=time.monotonic())
+        return bool(self._parts.shared_account) and time.monotonic() - oldest_s > RENEW_INTERVAL_S
+
     def wake(self, reserved: Sequence[int] = ()) -> None:
         """Wake the worker because new messages have been stored."""
         if self._parts.shared_account is not None:

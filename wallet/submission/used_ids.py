@@ -60,6 +60,9 @@ quarter of `max_validity_ms`.
 HEIGHT_WAIT_S: Final = 2.0
 """Timeout in seconds for fetching that height from the nodes."""
 
+OWN_HISTORY_AFTER_S: Final = 2.0
+"""Seconds to wait for the books service if the caller has its own copy of the history."""
+
 LOOKUP_FAILED: Final = "Nothing was sent: could not check whether this id was used before"
 LOOKUP_FAILED_HINT: Final = "Retry with the same id when the servers are reachable."
 
@@ -107,6 +110,11 @@ class UsedIds:
     def __init__(
         self, endpoints: Endpoints, reader: "Reader", checker: Checker, books: "BooksClient"
     ) -> None:
+        self.has_own_history = False
+        """Whether the caller looks up `Word.LEDGER` results in its own books database. It then
+        gets that result while the books service is unreachable.
+        """
+        self._books_down_until_s = -math.inf
         self._endpoints = endpoints
         self._reader = reader
         self._checker = checker
@@ -228,7 +236,8 @@ class UsedIds:
         """Look up a payment id in the books service, because the nodes have pruned old blocks.
         Raise `Archived` if validators report that the id was used but no receipt is available.
         """
-        if not self._books.known:
+        skips_books = time.monotonic() < self._books_down_until_s and not lookup.used_message
+        if skips_books or not self._books.known:
             if lookup.used_message:
                 raise Archived(lookup.used_message)
             if not lookup.has_quorum:  # The unresponsive nodes may have the full history.
@@ -236,25 +245,31 @@ class UsedIds:
             return NoOutcome(Word.LEDGER)
         if not lookup.used_message:
             self._pruned_until_s = time.monotonic() + SKIP_NODES_S
-        outcome = await self._look_up_in_books(account, id_)
+        outcome = await self._look_up_in_books(account, id_, bool(lookup.used_message))
         if isinstance(outcome, NoOutcome) and lookup.has_pruned_use_quorum:
             raise Archived(lookup.used_message)
         return outcome
 
     async def _look_up_in_books(
-        self, account: AccountId, id_: PaymentId
+        self, account: AccountId, id_: PaymentId, is_used: bool = False
     ) -> ReceiptOutcome | NoOutcome:
+        may_skip = self.has_own_history and not is_used
         try:
             min_height = await self._fetch_recent_height()
-            outcome = await self._books.outcome(account, id_, min_height)
+            async with asyncio.timeout(OWN_HISTORY_AFTER_S if may_skip else None):
+                outcome = await self._books.outcome(account, id_, min_height)
         except Archived:
             raise
         except Denied:
             return NoOutcome(Word.LEDGER)
-        except WalletError as error:
+        except (WalletError, TimeoutError) as error:
+            if may_skip and isinstance(error, Unreachable | TimeoutError):
+                self._books_down_until_s = time.monotonic() + SKIP_NODES_S
+                self._pruned_until_s = -math.inf
+            cause = error.message if isinstance(error, WalletError) else "it timed out"
             # Listed books that fail never fall back to the ledger's two days.
             raise Unreachable(
-                f"the nodes cannot tell, and the books service lookup failed: {error.message}"
+                f"the nodes cannot tell, and the books service lookup failed: {cause}"
             ) from None
         return NoOutcome(Word.BOOKS) if outcome is None else outcome
 

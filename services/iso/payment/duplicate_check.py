@@ -95,8 +95,9 @@ class DuplicateCheck:
         """Set up the check.
 
         `books` is the bank's own books database. It is queried if the nodes have pruned their old
-        blocks and the network file lists no books service.
+        blocks and no books service responds.
         """
+        wallet.used_ids.has_own_history = True
         self._wallet = wallet
         self._books = books
 

@@ -137,6 +137,10 @@ async def test_nothing_is_sent_if_id_history_is_unreachable(cluster: FakeCluster
     with pytest.raises(Unreachable, match="Nothing was sent: could not check whether this id"):
         await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     assert len(cluster.submitted) == 1
+    wallet.used_ids.has_own_history = True  # like a gateway
+    assert await wallet.used_ids.outcome_ever(wallet.account, bytes(32), 60) == NoOutcome(
+        Word.LEDGER
+    )
 
 
 async def test_payment_relies_on_ledger_id_reservation_without_books_service(

@@ -3,20 +3,26 @@ whichever instance crashes, stalls or resumes.
 """
 
 import asyncio
+import math
 import shutil
 import threading
+from types import SimpleNamespace
 
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.db.connections import open_database
-from tallystick.services.iso import worker
+from tallystick.services.iso import monitor, worker
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.delivery.outbox import FOLDER_CLAIM_MS
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.intake import duplicates, file_intake
+from tallystick.services.iso.messages.customer_limits import CustomerLimit
 from tallystick.services.iso.messages.payment_status import gateway_rejection_status
 from tallystick.services.iso.store import message_store, outbox_store, store_ownership
+from tallystick.services.iso.store.stored_messages import encrypt_messages
+from tallystick.wallet.transport.endpoints import Silent
+from tests.books.hub_customers import ERIKA, make_order, open_hub_bank
 from tests.unit.network.iso20022.samples import UETR, sample_document
 from tests.unit.services.iso.harness import GatewayHarness, Killed, make_uetrs, payment_xml
 
@@ -163,6 +169,32 @@ async def test_stalled_file_is_taken_over_and_never_paid_in_part(instances):
     assert second.read_statuses() == ALL_SETTLED
 
 
+async def test_racing_instances_give_an_attempts_id_to_one_message(instances):
+    await instances[0].take(*PAYMENTS[:2])
+    rows = await instances[0].database.read(message_store.read_open_messages, [1, 2])
+    first, second = await asyncio.gather(
+        *(
+            instance.database.write_durably(message_store.change_key, row, b"k" * 32)
+            for instance, row in zip(instances, rows, strict=True)
+        )
+    )
+    assert (first.number, first.key) == (second.number, b"k" * 32)
+
+
+async def test_racing_instances_share_a_customers_daily_limit(server, tmp_path):
+    database = open_database(server.create_database())
+    try:
+        async with open_hub_bank(database, tmp_path) as bank:
+            bank.set_limits(CustomerLimit("USD", per_day="20"))
+            orders = [make_order(ERIKA, 10) for _ in range(5)]
+            rows = encrypt_messages(bank.vault, [order.message for order in orders], {})
+            await database.write(message_store.add_messages, 1, rows, bank.ledger.now_ms)
+            results = await asyncio.gather(*(bank.check(order) for order in orders * 2))
+            assert (results[:5].count([None]), results[:5]) == (2, results[5:])
+    finally:
+        await database.close()
+
+
 async def test_instance_of_a_former_account_claims_nothing(instances):
     first, second = instances
     await second.database.write(store_ownership.acquire, Identity(1, b"b" * 20), (), b"", 0)
@@ -178,6 +210,25 @@ async def test_impaired_or_draining_instance_leaves_messages_to_the_other(instan
     assert await first.worker._read_due_messages() == await second.worker._read_due_messages() == []
     await work(first, worker.CLAIM_MS)
     assert first.read_statuses() == {UETRS[0]: "ACSC"}
+
+
+async def test_slow_batch_makes_an_instance_notice_that_no_node_responds(instances, monkeypatch):
+    async def exchange(node, **_):
+        if node not in responding:
+            raise Silent(node, "no response", sent=False)
+
+    monkeypatch.setattr(monitor, "NODE_POLL_S", 0)
+    first, responding = instances[0], set()
+    wallet = SimpleNamespace(endpoints=SimpleNamespace(all=("a", "b"), exchange=exchange))
+    checks = monitor.Monitor(first.database, wallet, first.worker, first.intake, int)
+    task = asyncio.create_task(checks._watch_nodes())
+    first.worker._in_progress[1] = -math.inf
+    async with asyncio.timeout(60):
+        for is_cut_off in (True, False):
+            while first.worker.is_cut_off != is_cut_off:
+                await asyncio.sleep(0)
+            responding.add("b")
+    task.cancel()
 
 
 async def test_outbox_offers_current_responses_on_any_instance_until_acknowledged(instances):
