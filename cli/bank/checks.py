@@ -129,17 +129,12 @@ class BankChecks:
             if name != NODE and self._settings.instance:
                 for instance in self._settings.instance:
                     service = list_services(self._folder.path, instance).get(name)
-                    if (
-                        service
-                        and service.listen
-                        and is_loopback(service.listen.host)
-                        and not is_local(instance)
-                    ):
-                        message = "Not checked, because it listens only on loopback."
-                        remedy = f"Run this command on {instance.host} too."
-                        yield (), warning_finding(f"{name} {instance.name}", message, remedy)
-                    elif service:
+                    is_private = service and service.listen and is_loopback(service.listen.host)
+                    if service and (is_local(instance) or not is_private):
                         findings.append(self._check_service(service, f"{name} {instance.name}"))
+                if name in self._services and not findings:
+                    message = "Not checked, because it listens only on loopback."
+                    yield (), warning_finding(name, message, "Run this command on an instance.")
             elif name != FRAUD and name in self._services:  # `check_screening` covers that one
                 findings.append(self._check_service(self._services[name], name))
             has_ready = any(finding.severity is Verdict.OK for finding in findings)

@@ -7,6 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
+from tallystick.cli.bank.monitoring_setup import share_rules
 from tallystick.cli.bank.setup_run import Plan, SetupRun, Signing, open_setup
 from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.founding.options import PasswordFile, exit_on_error
@@ -62,6 +63,8 @@ def set_up_bank(
 
     async def run() -> str:
         async with open_setup(file, password_file, report) as setup:
+            if not dry_run:
+                await share_rules(setup.context)
             plan = await setup.plan()
             _show_plan(setup, plan, as_json)
             status, missing = "planned", plan.missing_banks

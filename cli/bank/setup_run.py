@@ -222,7 +222,6 @@ class SetupRun:
         return ledger, self.own_file.build(ledger.accounts[SETTLEMENT_ACCOUNT], ledger.root)
 
     async def _plan_final_changes(self, ledger: LedgerPlan, bank_file: BankFile) -> list[Change]:
-        await share_rules(self.context)
         return [
             *service_settings.plan_service_settings(self.context, self._keys, ledger.accounts),
             *access_setup.plan_profiles(self.context, self._keys, ledger.accounts),

@@ -69,8 +69,8 @@ class TokenVoteSigner:
         self._is_sealed = True
 
     def list_problems(self) -> tuple[str, ...]:
-        """Return why the latest test signature failed, if it did. Performs no I/O."""
-        return (self._problem,) if self._problem else ()
+        """Return a fixed text for `/readyz` if the latest test signature failed. No I/O."""
+        return ("the vote key cannot sign; see the log",) if self._problem else ()
 
     async def start(self) -> None:
         """Test the key periodically, so that an idle node also notices a missing token."""

@@ -412,13 +412,15 @@ def test_newer_bank_file_stays_in_force_until_the_bank_is_removed(banks) -> None
     assert beta.set_up()["plan"] == ["Stop paying Alpha Savings (BANKDEFF)."]
 
 
-def test_file_cannot_claim_a_branch_of_another_banks_bic(banks) -> None:
+def test_file_cannot_claim_a_branch_of_another_banks_bic(banks, monkeypatch) -> None:
     alpha, beta = banks
     alpha.edit('"BANKDEFF500"', '"BANKDEFF"', "iso/iso.toml")
     alpha.edit('"BANKDEMM"', '"BANKDEFF"')
     beta.edit('"BANKFRPP"', '"BANKDEFF500"')
     beta.set_up("--password-file", beta.root / "password")
-    report = alpha.set_up("--dry-run")
+    with monkeypatch.context() as patch:  # a dry run must not publish rules
+        patch.setattr("tallystick.cli.bank.monitoring_setup.synchronize_directories", None)
+        report = alpha.set_up("--dry-run")
     assert not any("BANKDEFF500" in line for line in report["plan"])
     assert any("also has the BIC" in warning for warning in report["warnings"])
 

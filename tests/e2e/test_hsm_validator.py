@@ -19,7 +19,7 @@ def reports_missing_token(network: LocalNetwork) -> bool:
         status, body = network.get(BANK, "/readyz")
     except OSError:
         return not network.running[BANK].is_running
-    return status == 503 and b"the token is not present" in body
+    return status == 503 and b"the vote key cannot sign" in body
 
 
 @pytest.mark.timeout(300)

@@ -6,8 +6,9 @@ import pytest
 from msgspec import structs
 
 from tallystick import LocalSigner
+from tallystick.cli.bank.checks import BankChecks
 from tallystick.cli.bank.instances import select_instance, write_instance_settings
-from tallystick.cli.bank.services import list_services
+from tallystick.cli.bank.services import BankService, list_services
 from tallystick.cli.bank.settings import SettingsFile, read_bank_settings
 from tallystick.cli.bank.setup_approval import SetupApproval, Step
 from tallystick.cli.operator_support.settings_edits import apply_edits, merge_values
@@ -309,7 +310,7 @@ def test_instances_and_ports_are_checked_with_their_lines(tmp_path, old, new, li
     assert error.startswith(f"bank.toml: line {line}: {problem}")
 
 
-def test_each_instance_gets_its_own_addresses_and_folder(tmp_path) -> None:
+def test_each_instance_gets_its_own_addresses_and_folder(tmp_path, monkeypatch) -> None:
     load(tmp_path, POSTGRES + TEXT + INSTANCES)
     files = {
         "books/books.toml": 'network = "n"\ntoken = "t"\ntls_key = "k"\ntls_certificate = "c"\n'
@@ -336,3 +337,6 @@ def test_each_instance_gets_its_own_addresses_and_folder(tmp_path) -> None:
     assert select_instance(tmp_path).name == "a"
     remote = list_services(tmp_path, select_instance(tmp_path, "b")).values()
     assert [entry.listen.host for entry in remote] == ["192.0.2.9", "127.0.0.1", "192.0.2.9"]
+    (tmp_path / "node/node.toml").unlink()
+    monkeypatch.setattr(BankService, "fetch_problems", lambda _: [])
+    assert [finding.severity for _, finding in BankChecks(tmp_path).check_services()] == [0] * 5

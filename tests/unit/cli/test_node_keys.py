@@ -146,8 +146,8 @@ async def test_idle_node_reports_removed_hardware_token(
     signer = open_vote_signer(token_node, KeyFiles())
     hsm.remove_token("bank")
     await signer.probe()
-    assert "the token is not present" in signer.list_problems()[0]
-    with pytest.raises(VoteKeyUnavailable):
+    assert signer.list_problems() == ("the vote key cannot sign; see the log",)
+    with pytest.raises(VoteKeyUnavailable, match="the token is not present"):
         signer.sign(b"vote")
     hsm.insert_token("bank")
     await signer.probe()
