@@ -13,7 +13,7 @@ from aiohttp import web
 
 from tallystick.network.ethereum.addresses import derive_address
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -73,10 +73,9 @@ async def _was_opened_with_address(
         return False
     position = _POSITION_PATTERN.fullmatch(position_text)
     if position is None:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
+        raise bad_request_error(
             "The parameter `opened` must be a ledger position (block height and index), such "
-            "as 48210-17.",
+            "as 48210-17."
         )
     reader = request.app[DEPENDENCIES].node.reader
     height, index = int(position[1]), int(position[2])

@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.errors import Refused, bad_request_error, require_present
 from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.score_request import EXCHANGE_PATH, KEY_PROOF_SUBJECT, Exchange
@@ -62,7 +62,7 @@ async def exchange_assessments(request: web.Request) -> web.Response:
             try:
                 exchange = _decode_exchange(await read_body(request))
             except (msgspec.DecodeError, RecursionError) as error:
-                raise Refused(RejectReason.BAD_REQUEST, str(error)) from None
+                raise bad_request_error(str(error)) from None
         service = _authenticate_service(dependencies, principal, exchange.key_proof)
         assessor = require_present(dependencies.assessor, "the assessments route has no assessor")
         queue = assessor.get_queue(service)
@@ -90,7 +90,7 @@ def _authenticate_service(
     """Return the account of the service that signed `key_proof`, or raise `Refused`."""
     proof = decode(key_proof)
     if not isinstance(proof, Attest) or proof.subject != KEY_PROOF_SUBJECT:
-        raise Refused(RejectReason.BAD_REQUEST, "`key_proof` is not a proof of a service's key.")
+        raise bad_request_error("`key_proof` is not a proof of a service's key.")
     # The value is the validator's id plus one, or 0 if the proof names no validator.
     if proof.value not in (0, dependencies.node_id + 1):
         detail = "The key proof is for another validator. Check `node` in network.json."

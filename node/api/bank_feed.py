@@ -9,7 +9,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from tallystick.network.proofs.feed_pages import FEED_VERSION, PAGE_BLOCKS_MAX, SignedFeedSummary
-from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.errors import bad_request_error, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.block_feed import wait_for_height
 from tallystick.node.api.checkpoints import parse_height
@@ -71,7 +71,7 @@ async def get_feed(request: web.Request) -> web.Response:
     while not builder.add_cached_blocks():
         async with request.app[CPU_THROTTLE].acquire_for_bank(bank):
             if request.transport is None:
-                raise Refused(RejectReason.BAD_REQUEST, "The client closed the connection.")
+                raise bad_request_error("The client closed the connection.")
             builder.add_stored_blocks()
     summary = builder.summarize()
     statement = summary.build_statement(
@@ -88,14 +88,13 @@ async def get_feed(request: web.Request) -> web.Response:
 def parse_feed_bank(request: web.Request) -> int:
     """Return the bank whose feed is requested. Raises `Refused` unless the caller may have it."""
     if not request.app[DEPENDENCIES].confidential:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "This validator serves no feeds. Its operator must set confidential = true.",
+        raise bad_request_error(
+            "This validator serves no feeds. Its operator must set confidential = true."
         )
     principal, text = request[PRINCIPAL], request.query.get("bank")
     bank = principal.participant if text is None else parse_height("bank", text)
     if bank is None or bank >= 2**32:
-        raise Refused(RejectReason.BAD_REQUEST, "The parameter `bank` must be a bank's number.")
+        raise bad_request_error("The parameter `bank` must be a bank's number.")
     check_bank_access(principal, bank)
     return bank
 
@@ -103,18 +102,14 @@ def parse_feed_bank(request: web.Request) -> int:
 def _parse_range(request: web.Request) -> tuple[int, int | None]:
     query = request.query
     if query.get("version", str(FEED_VERSION)) != str(FEED_VERSION):
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            f"This release serves only version {FEED_VERSION} of the feed.",
-        )
+        raise bad_request_error(f"This release serves only version {FEED_VERSION} of the feed.")
     first_height = parse_height("from", query.get("from", ""))
     last_height = parse_height("to", query["to"]) if "to" in query else None
     block_count = 1 if last_height is None else last_height - first_height + 1
     if first_height == 0 or not 1 <= block_count <= PAGE_BLOCKS_MAX:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
+        raise bad_request_error(
             "The parameter `from` must be at least 1, and `to` must end a range of 1 to "
-            f"{PAGE_BLOCKS_MAX} blocks.",
+            f"{PAGE_BLOCKS_MAX} blocks."
         )
     return first_height, last_height
 

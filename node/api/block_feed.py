@@ -10,7 +10,7 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.checkpoints import parse_height
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
@@ -46,9 +46,8 @@ async def get_blocks(request: web.Request) -> web.Response:
     first_height = parse_height("from", request.query.get("from", ""))
     wait_ms = parse_height("wait_ms", request.query.get("wait_ms", "0"))
     if first_height == 0:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "The parameter `from` must be at least 1, the height of the first block.",
+        raise bad_request_error(
+            "The parameter `from` must be at least 1, the height of the first block."
         )
     await wait_for_height(request.app, first_height, min(wait_ms, bounds.BLOCK_WAIT_MS_MAX))
     async with request.app[CPU_THROTTLE].acquire():

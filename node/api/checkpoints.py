@@ -11,7 +11,7 @@ from aiohttp import web
 
 from tallystick.network.proofs.checkpoints import checkpoint_to_bytes
 from tallystick.network.proofs.json_format import to_document
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api import schemas
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
@@ -40,7 +40,7 @@ def parse_height(name: str, text: str) -> int:
     is invalid.
     """
     if not (text.isascii() and text.isdecimal() and len(text) <= 19 and int(text) <= _HEIGHT_MAX):
-        raise Refused(RejectReason.BAD_REQUEST, f"{name} must be a decimal number below 2**63.")
+        raise bad_request_error(f"{name} must be a decimal number below 2**63.")
     return int(text)
 
 
@@ -84,9 +84,7 @@ def _build_checkpoint_response(request: web.Request, height: int | None) -> web.
             text = note.text()
             return web.Response(text=text, content_type=NOTE_TYPE, charset="utf-8")
         case _:
-            raise Refused(
-                RejectReason.BAD_REQUEST, "The parameter `form` must be `document` or `note`."
-            )
+            raise bad_request_error("The parameter `form` must be `document` or `note`.")
 
 
 @ROUTES.add(
@@ -106,13 +104,11 @@ async def get_consistency_proof(request: web.Request) -> schemas.ConsistencyResp
     from_param = request.query.get("from")
     to_param = request.query.get("to")
     if from_param is None or to_param is None:
-        raise Refused(RejectReason.BAD_REQUEST, "The parameters `from` and `to` are both required.")
+        raise bad_request_error("The parameters `from` and `to` are both required.")
     from_height = parse_height("from", from_param)
     to_height = parse_height("to", to_param)
     if from_height > to_height:
-        raise Refused(
-            RejectReason.BAD_REQUEST, "The parameter `from` must not be greater than `to`."
-        )
+        raise bad_request_error("The parameter `from` must not be greater than `to`.")
     reader = request.app[DEPENDENCIES].node.reader
     from_root, to_root, proof = reader.prove_consistency(from_height, to_height)
     return schemas.ConsistencyResponse(
@@ -139,7 +135,7 @@ async def get_block_hashes(request: web.Request) -> web.Response:
     """
     from_param = request.query.get("from")
     if from_param is None:
-        raise Refused(RejectReason.BAD_REQUEST, "The parameter `from` is required.")
+        raise bad_request_error("The parameter `from` is required.")
     first_height = parse_height("from", from_param)
     async with request.app[CPU_THROTTLE].acquire():
         reader = request.app[DEPENDENCIES].node.reader
@@ -167,9 +163,8 @@ async def get_epoch_steps(request: web.Request) -> web.Response:
     """
     first_epoch = parse_height("from", request.query.get("from", "1"))
     if first_epoch == 0:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "The parameter `from` must be at least 1. The genesis document defines epoch 0.",
+        raise bad_request_error(
+            "The parameter `from` must be at least 1. The genesis document defines epoch 0."
         )
     async with request.app[CPU_THROTTLE].acquire():
         page = request.app[DEPENDENCIES].node.reader.read_epoch_page(first_epoch)

@@ -31,7 +31,7 @@ from tallystick.network.proofs.control_records import (
 from tallystick.network.proofs.governance_records import ASSETS, ASSETS_KEY
 from tallystick.network.proofs.pending_records import named_deal_key, pending_key
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import Period, RestrictionFlag
@@ -186,7 +186,7 @@ async def get_deal(request: web.Request) -> web.Response:
     deal_hash = parse_query_bytes(request, "request", 32)
     counterparty = parse_query_bytes(request, "counterparty", 20)
     if deal_hash is None or counterparty is None:
-        raise Refused(RejectReason.BAD_REQUEST, "Both request and counterparty are required.")
+        raise bad_request_error("Both request and counterparty are required.")
     key = named_deal_key(deal_hash, (account_id, counterparty))
     return respond_with_record(reader, signed_read, key)
 

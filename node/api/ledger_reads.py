@@ -20,7 +20,7 @@ from tallystick.network.proofs.pending_records import PendingRecord, PendingStat
 from tallystick.network.proofs.receipts import Receipt, Status, strip_findings
 from tallystick.network.proofs.signed_reads import build_absence_statement
 from tallystick.network.wire.blocks import compute_link
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Attest
@@ -30,14 +30,7 @@ from tallystick.node.api.checkpoints import parse_height
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES
 from tallystick.node.api.outcome_summary import summarize_outcome
 from tallystick.node.api.ports import Ledger, LocationView
-from tallystick.node.api.route_terms import (
-    ALL_READERS,
-    LOOKUP,
-    NEEDED,
-    OWN_LOOKUP,
-    READ,
-    READERS,
-)
+from tallystick.node.api.route_terms import ALL_READERS, LOOKUP, NEEDED, OWN_LOOKUP, READ, READERS
 from tallystick.node.api.signed_reads import (
     begin_signed_read,
     build_cosigner_response,
@@ -92,15 +85,12 @@ def with_quorum_read(
             case "quorum":
                 validator_operations = request.app[DEPENDENCIES].leading
                 if validator_operations is None:
-                    raise Refused(
-                        RejectReason.BAD_REQUEST,
-                        "An observer does not support read=quorum. Query a validator instead.",
+                    raise bad_request_error(
+                        "An observer does not support read=quorum. Query a validator instead."
                     )
                 await validator_operations.confirm_quorum_read()
             case _:
-                raise Refused(
-                    RejectReason.BAD_REQUEST, "The parameter `read` must be `local` or `quorum`."
-                )
+                raise bad_request_error("The parameter `read` must be `local` or `quorum`.")
         return await handler(request)
 
     return wrapper
@@ -295,7 +285,7 @@ async def get_absence_proof(request: web.Request) -> web.Response:
     digest = parse_query_bytes(request, "digest", 32)
     until_ms = _parse_deadline(request)
     if digest is None or until_ms is None:
-        raise Refused(RejectReason.BAD_REQUEST, "Both digest and valid_until_ms are required.")
+        raise bad_request_error("Both digest and valid_until_ms are required.")
     signed_read = await begin_signed_read(request)
     reader = dependencies.node.reader
     if Scope.READ_ALL not in principal.scopes:
@@ -408,9 +398,7 @@ def _parse_deadline(request: web.Request) -> int | None:
     if text is None:
         return None
     if not _UNTIL_MS.fullmatch(text):
-        raise Refused(
-            RejectReason.BAD_REQUEST, "valid_until_ms must be a Unix time in milliseconds."
-        )
+        raise bad_request_error("valid_until_ms must be a Unix time in milliseconds.")
     return int(text)
 
 

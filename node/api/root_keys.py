@@ -13,7 +13,7 @@ from tallystick.network.proofs.bank_records import BANKS_KEY, decode_banks
 from tallystick.network.proofs.control_records import bank_role_key
 from tallystick.network.proofs.governance_records import CREDENTIAL_SIGNER, ROLE, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.bank_directory import Banks
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -51,9 +51,8 @@ async def get_root_keys(request: web.Request) -> schemas.RootKeysResponse:
     root_account = reader.account(root_id) if is_number else None
     # A node that is behind may not have seen the bank's admission yet.
     if not is_number or (root_account is None and not is_lagging):
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "The parameter `bank` must be the number of a bank of this network.",
+        raise bad_request_error(
+            "The parameter `bank` must be the number of a bank of this network."
         )
     if root_account is None or is_lagging:
         raise Refused(

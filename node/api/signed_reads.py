@@ -21,7 +21,7 @@ from tallystick.network.proofs.signed_reads import (
 from tallystick.network.proofs.state_proof import NO_BLIND
 from tallystick.network.proofs.state_records import FORMAT, SignedRecord, record_to_bytes
 from tallystick.network.wire.client_level import LEVEL_HEADER
-from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.errors import Refused, bad_request_error, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.block_feed import wait_for_height
 from tallystick.node.api.checkpoints import parse_height
@@ -130,7 +130,7 @@ async def begin_signed_read(request: web.Request) -> SignedRead | None:
         return SignedRead(dependencies, cosigned_height=None)
     height = parse_height("at", request.query["at"])
     if height == 0:
-        raise Refused(RejectReason.BAD_REQUEST, "The parameter `at` must be at least 1.")
+        raise bad_request_error("The parameter `at` must be at least 1.")
     await wait_for_height(request.app, height, COSIGNER_WAIT_MS)
     if dependencies.node.reader.height < height:
         raise Refused(

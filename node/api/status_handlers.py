@@ -13,7 +13,7 @@ from aiohttp import web
 
 from tallystick.contracts.protocol_levels import LEVELS, NEWEST, level_digest
 from tallystick.network.proofs.governance_records import GOVERNOR, ROLE, role_key
-from tallystick.network.wire.errors import Refused, require_present
+from tallystick.network.wire.errors import Refused, bad_request_error, require_present
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.network.wire.ids import NodeId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -163,13 +163,13 @@ async def transfer_leadership(request: web.Request) -> schemas.HandOverResponse:
     if target_text is not None and not (
         target_text.isascii() and target_text.isdecimal() and len(target_text) <= 5
     ):
-        raise Refused(RejectReason.BAD_REQUEST, "The parameter `to` must be a validator id.")
+        raise bad_request_error("The parameter `to` must be a validator id.")
     target_id = None if target_text is None else NodeId(int(target_text))
     if target_id is not None and (
         target_id not in dependencies.network.members
         or target_id == dependencies.node.status().node
     ):
-        raise Refused(RejectReason.BAD_REQUEST, f"{target_id} is not the id of another validator.")
+        raise bad_request_error(f"{target_id} is not the id of another validator.")
     operation_log = log.bind(operation="hand-over", principal=principal.name, to=target_id)
     try:
         validator_operations = require_present(dependencies.leading, "the validator has no driver")
@@ -214,10 +214,7 @@ async def sign_level_readiness(request: web.Request) -> schemas.ReadyForLevelRes
         )
     level_text = request.query.get("level", "")
     if not (level_text.isascii() and level_text.isdecimal() and len(level_text) <= 5):
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "The parameter `level` must be the number of a protocol level.",
-        )
+        raise bad_request_error("The parameter `level` must be the number of a protocol level.")
     level = int(level_text)
     if level not in LEVELS:
         message = (

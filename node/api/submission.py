@@ -17,7 +17,7 @@ from pydantic import BaseModel, ValidationError
 from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.proofs.receipts import strip_findings
 from tallystick.network.wire import bounds as wire_bounds
-from tallystick.network.wire.errors import Refused, invariant, require_present
+from tallystick.network.wire.errors import Refused, bad_request_error, invariant, require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import TRANSACTION, body_ids
 from tallystick.node.api import schemas
@@ -237,7 +237,7 @@ def _should_deduplicate_batches(request: web.Request) -> bool:
             return False
         case "once":
             return True
-    raise Refused(RejectReason.BAD_REQUEST, "The parameter `batches` must be `each` or `once`.")
+    raise bad_request_error("The parameter `batches` must be `each` or `once`.")
 
 
 def _build_batch(answer: Answer) -> schemas.Batch:
@@ -290,14 +290,14 @@ def parse_json_body(body: bytes, model: type[M]) -> M:
     except ValidationError as error:
         first_error = error.errors(include_url=False, include_input=False)[0]
         location = ".".join(str(part) for part in first_error["loc"]) or "body"
-        raise Refused(RejectReason.BAD_REQUEST, f"{location}: {first_error['msg']}") from None
+        raise bad_request_error(f"{location}: {first_error['msg']}") from None
 
 
 def _parse_bulk_request(body: bytes) -> BulkRequest:
     try:
         return _decode_bulk(body)
     except (msgspec.DecodeError, RecursionError) as error:
-        raise Refused(RejectReason.BAD_REQUEST, str(error)) from None
+        raise bad_request_error(str(error)) from None
 
 
 async def _submit_and_record_metrics(

@@ -29,7 +29,7 @@ from sqlalchemy import (
     update,
 )
 
-from tallystick.network.wire.errors import Refused, invariant
+from tallystick.network.wire.errors import Refused, bad_field_error, invariant
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.personal_data.authors import resolve_pseudonyms
@@ -293,9 +293,8 @@ def add_payees(
         additional: Accept a payee whose name is already in the directory with another account.
     """
     if len(payees) > PAYEES_PER_REQUEST_MAX:
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            f"too many payees: at most {PAYEES_PER_REQUEST_MAX} can be added in one request",
+        raise bad_field_error(
+            f"too many payees: at most {PAYEES_PER_REQUEST_MAX} can be added in one request"
         )
     marks = {
         identifier

@@ -9,8 +9,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 
 INDEX_BITS: Final = 20
 """Bits reserved for the index. A block has far fewer than 2**20 outcomes."""
@@ -54,9 +53,8 @@ def parse_position(text: str) -> LedgerPosition:
     match = _POSITION_PATTERN.fullmatch(text)
     height, index = (int(match[1]), int(match[2])) if match else (HEIGHT_MAX + 1, 0)
     if height > HEIGHT_MAX or index >> INDEX_BITS:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "Invalid position. Use a block height and an index, such as 48210-17.",
+        raise bad_request_error(
+            "Invalid position. Use a block height and an index, such as 48210-17."
         )
     return LedgerPosition(height, index)
 

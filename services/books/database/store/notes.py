@@ -7,7 +7,7 @@ from typing import Any, Final
 import msgspec
 from sqlalchemy import ColumnElement, Connection, Row, insert, select, update
 
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.store.encryption import (
     decode_person_ids,
@@ -55,9 +55,8 @@ def add_note(
     """
     text = text.strip()
     if not text or len(text) > NOTE_MAX or "\0" in text:
-        raise Refused(
-            RejectReason.BAD_FIELD,
-            f"a note must have 1 to {NOTE_MAX:,} characters and no NUL characters",
+        raise bad_field_error(
+            f"a note must have 1 to {NOTE_MAX:,} characters and no NUL characters"
         )
     owner = _note_owner(viewer)
     people = lookup_account_owners(vault, [account])

@@ -23,8 +23,7 @@ from sqlalchemy import (
     select,
 )
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.text_checks import BIDI_CONTROLS, INVISIBLE_CHARACTERS, plain
 from tallystick.services.books.database.store.encryption import (
     REFERENCE_PURPOSE,
@@ -57,9 +56,7 @@ def normalize_reference(text: str) -> str:
         for character in reference
     )
     if not plain(reference) or len(text) > TEXT_MAX or not is_printable:
-        raise Refused(
-            RejectReason.BAD_FIELD, f"a reference must have 1 to {TEXT_MAX} printable characters"
-        )
+        raise bad_field_error(f"a reference must have 1 to {TEXT_MAX} printable characters")
     return reference
 
 
@@ -71,9 +68,7 @@ def store_references(
     Raises `Refused(BAD_FIELD)` if a reference is empty or too long.
     """
     if len(references) > BATCH_MAX:
-        raise Refused(
-            RejectReason.BAD_FIELD, f"too many references: the limit is {BATCH_MAX} per request"
-        )
+        raise bad_field_error(f"too many references: the limit is {BATCH_MAX} per request")
     texts = {payment: normalize_reference(text) for payment, text in references}
     if texts:
         for batch in batch_payment_keys(texts):
