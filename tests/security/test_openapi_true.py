@@ -174,6 +174,7 @@ def iter_get_requests(network: RealNetwork) -> Iterator[tuple[str, str]]:
             "/v1/incoming-findings?height=1",
             "/v1/records?name=incoming-findings",
             "/v1/blocks",
+            "/v1/base-state",
             "/v1/blocks?from=0",
             "/v1/blocks?from=1",
             "/v1/blocks?from=999999&wait_ms=1",
