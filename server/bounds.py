@@ -91,7 +91,7 @@ HEADER_BYTES_MAX = 8_190
 
 TOKEN_BYTES_MAX = 8_000
 """Maximum size of a bearer token, which must fit in a header line. Tallystick's tokens are about
-400 bytes; an identity provider's tokens with role lists can be several thousand.
+550 bytes; an identity provider's tokens with role lists can be several thousand.
 """
 
 TOKEN_CACHE_MAX = 4_096

@@ -15,6 +15,7 @@ from joserfc.jwk import ECKey
 from joserfc.jws import JWSRegistry
 
 from tallystick.common.atomic_files import write_output
+from tallystick.common.fallback_tokens import FALLBACK_CLAIM, OWN_ISSUER_PREFIX
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.server import bounds
@@ -37,7 +38,10 @@ class IssuerSigningKey(ECKey):
         header: dict[str, Any] = {"alg": "ES256", "kid": str(self.kid)}
         if self.rotations:
             header[ROTATIONS_HEADER] = self.rotations
-        return jwt.encode(header, claims, self, registry=JWSRegistry(strict_check_header=False))
+        registry = JWSRegistry(strict_check_header=False)
+        copy = jwt.encode(header, claims | {FALLBACK_CLAIM: ""}, self, registry=registry)
+        claims = claims | {FALLBACK_CLAIM: copy.rpartition(".")[2]}
+        return jwt.encode(header, claims, self, registry=registry)
 
 
 def create_issuer(folder: Path) -> ECKey:
@@ -125,7 +129,7 @@ def validate_token_accounts(accounts: list[str], scopes: frozenset[Scope]) -> li
 
 def issuer_url(key_id: str) -> str:
     """Return the `iss` claim of an issuer key's tokens. It is a name, and is never contacted."""
-    return f"https://tallystick.invalid/issuers/{key_id}"
+    return OWN_ISSUER_PREFIX + key_id
 
 
 def issue_token(

@@ -60,7 +60,10 @@ async def _connect(wallet: Wallet, name: str, url: str) -> FallbackEntry:
     try:
         await endpoints.call(endpoints.all[0], "GET", "/v1/status", timeout_s=10)
     except Silent as error:
-        hint = "Check the address, and ask its operator to run `node host-bank --fallback`."
+        hint = (
+            "Check the address, and ask its operator to run `node host-bank --fallback`. If release "
+            "0.3.0 issued your tokens, run `network rotate-issuer`."
+        )
         raise Unreachable(str(error), hint=hint) from None
     finally:
         await endpoints.close()

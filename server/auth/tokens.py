@@ -24,6 +24,7 @@ from joserfc.errors import JoseError
 from joserfc.jws import JWSRegistry
 
 from tallystick.common.bounded_cache import BoundedCache
+from tallystick.common.fallback_tokens import FALLBACK_CLAIM
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -360,6 +361,8 @@ class TokenVerifier:
             )
         if issuer is not None and str(claims.get("jti")) in issuer.permissions.revoked:
             raise _unauthenticated_error("The token has been revoked.")
+        if claims.get(FALLBACK_CLAIM) == "" and not (issuer and issuer.permissions.is_fallback):
+            raise _unauthenticated_error("The token is valid only at a fallback validator.")
         scope_claims = SCOPE_CLAIMS if issuer is None else issuer.scope_claims
         principal = _principal_from_claims(claims, min(expires_s, key.expires_s), scope_claims)
         return principal if issuer is None else _restrict_to_provider(principal, issuer, issuer_url)

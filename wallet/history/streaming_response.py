@@ -10,7 +10,7 @@ from tallystick.network.wire.client_level import LEVEL_HEADERS
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.transport.endpoints import HttpAnswer, Timeouts
-from tallystick.wallet.transport.network_file import EndpointEntry
+from tallystick.wallet.transport.network_file import EndpointEntry, FallbackEntry
 from tallystick.wallet.transport.responses import read_json
 from tallystick.wallet.transport.tls import (
     Credentials,
@@ -44,7 +44,8 @@ async def open_stream(
     import aiohttp
 
     try:
-        bearer = authorization_header(await credentials.get_bearer_token())
+        token = await credentials.get_bearer_token()
+        bearer = authorization_header(token, is_fallback=isinstance(endpoint, FallbackEntry))
     except OperationalError as error:
         raise Unreachable(str(error)) from None
     timeout = aiohttp.ClientTimeout(sock_connect=timeouts.connect_s, sock_read=READ_TIMEOUT_S)

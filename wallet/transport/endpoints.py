@@ -478,9 +478,8 @@ class Endpoints:
                 token = await self.credentials.get_bearer_token()
             except OperationalError as error:
                 raise Silent(endpoint.name, f"{NOT_ASKED}, {error}", sent=False) from None
-            request_headers = (
-                headers | request_ids.request_id_headers() | authorization_header(token)
-            )
+            bearer = authorization_header(token, is_fallback=endpoint.is_fallback)
+            request_headers = headers | request_ids.request_id_headers() | bearer
             response = await self._send_request(
                 endpoint, method, path, body, request_headers, timeout_s
             )

@@ -12,6 +12,7 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 
+from tallystick.common.fallback_tokens import derive_fallback_token
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.app_token import AppToken
 
@@ -53,8 +54,9 @@ class Credentials:
         return False
 
 
-def authorization_header(token: str) -> dict[str, str]:
+def authorization_header(token: str, *, is_fallback: bool = False) -> dict[str, str]:
     """Return the Authorization header for a bearer token, or an empty dict if there is no token."""
+    token = derive_fallback_token(token) if is_fallback else token
     return {"Authorization": f"Bearer {token}"} if token else {}
 
 

@@ -15,6 +15,7 @@ from tallystick.cli.bootstrap.network_runner import NetworkRunner
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.errors import WalletError
 from tallystick.node.composition import compose_node
+from tallystick.server.auth.tokens import TokenVerifier
 from tallystick.services.books.app.embedded import start_books
 from tallystick.testing import free_base_port
 from tallystick.wallet.transport.endpoints import Silent
@@ -114,8 +115,16 @@ def network(tmp_path: Path):
 
 
 def test_bank_pays_through_fallback_and_replaces_its_validator_alone(
-    network: FoundedNetwork, tmp_path: Path
+    network: FoundedNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    seen_tokens, authenticate = set(), TokenVerifier.authenticate
+
+    def record_at_fallback(verifier, token, *args):
+        if any(issuer.permissions.is_fallback for issuer in verifier._issuers.values()):
+            seen_tokens.add(token)
+        return authenticate(verifier, token, *args)
+
+    monkeypatch.setattr(TokenVerifier, "authenticate", record_at_fallback)
     as_bank = "--network", network.folder, "--as", "b"
     url = json.loads((tmp_path / "c/network.json").read_text())["endpoints"][0]["url"]
     add_fallback = "network", "fallback", "c", "--url", url, *as_bank
@@ -142,6 +151,8 @@ def test_bank_pays_through_fallback_and_replaces_its_validator_alone(
         for name in ("data", "keys"):
             shutil.rmtree(network.config("b").with_name(name))
         network.issue(wallet, "fallback")
+        whole_tokens = {path.read_text().strip() for path in network.folder.glob("tokens/*.jwt")}
+        assert (bool(seen_tokens), seen_tokens & whole_tokens) == (True, set())
 
         network.host("--withdraw")
         wait_until(lambda: network.get_status_at_host("b", "/v1/status") is None, "still hosted")
