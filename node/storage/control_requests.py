@@ -39,12 +39,14 @@ def send_control_request(
     path = folder / f"request-{action}-{token_hex(8)}"
     deadline = time.monotonic() + timeout_s
     try:
-        path.touch(exist_ok=False)
+        file = path.open("x+b", buffering=0)
     except OSError as error:
         raise FolderNotWritable(folder, error) from None
     try:
-        path.chmod(0o666)  # root may be the caller; the folder's mode restricts access
-        while not (line := path.read_bytes()).endswith(b"\n"):
+        # Root may be the caller, and the node's user could replace the path with a link.
+        os.fchmod(file.fileno(), 0o666)  # the folder's mode restricts access
+        line = b""
+        while not (line := line + file.readall()).endswith(b"\n"):
             if time.monotonic() > deadline:
                 raise OperationalError(
                     f"the process that is using {folder} did not respond to the {action} request "
@@ -53,6 +55,7 @@ def send_control_request(
                 )
             time.sleep(POLL_INTERVAL_S / 5)
     finally:
+        file.close()
         path.unlink(missing_ok=True)
     response: dict[str, Any] = json.loads(line)
     if "error" in response:

@@ -45,3 +45,18 @@ def test_request_to_another_lock_holder_times_out_and_is_withdrawn(tmp_path):
         send_control_request(tmp_path, "rekey", timeout_s=0)
     assert [path.name for path in tmp_path.iterdir()] == ["in-use"]
     lock.release()
+
+
+def test_request_does_not_follow_a_link_that_replaces_it(tmp_path, monkeypatch):
+    secret, lock = tmp_path / "secret", FolderLock(tmp_path)
+    secret.write_text('{"error": "secret"}\n')
+
+    def replace_request(_):
+        (request,) = tmp_path.glob("request-*")
+        request.write_text("{}\n")
+        request.unlink()
+        request.symlink_to(secret)
+
+    monkeypatch.setattr("time.sleep", replace_request)
+    assert send_control_request(tmp_path, "reload") == {}
+    lock.release()
