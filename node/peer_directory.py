@@ -7,6 +7,7 @@ because otherwise any validator could make it connect to an arbitrary host.
 
 import asyncio
 import ssl
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -42,6 +43,8 @@ EXCHANGE_TICKS: Final = 5
 """How often a node exchanges descriptors with the next of its peers."""
 CLOCK_LEAD_MS_MAX: Final = 300_000
 """How far ahead a descriptor may be dated. Until that time, its successors have no effect."""
+CERTIFICATES_MAX: Final = 8
+"""Certificates adopted for one key until a restart. TLS contexts cannot forget a trusted one."""
 
 _log = structlog.get_logger("links")
 
@@ -110,6 +113,7 @@ class PeerDirectory:
         self._epoch = -1
         self._served_peers: set[NodeId] = set()
         """The peers whose descriptors were examined during this tick, which limits their rate."""
+        self._certificates: defaultdict[bytes, set[bytes]] = defaultdict(set)
         self._task: asyncio.Task[None] | None = None
         connections.message_handlers[DESCRIPTORS_MESSAGE] = self._serve_exchange
 
@@ -133,16 +137,17 @@ class PeerDirectory:
         current = (entry for entry in descriptors if entry.key_hash not in retired_keys)
         return DESCRIPTORS.encode((*own, *current))
 
-    def receive(self, encoded: bytes, count_max: int | None = None) -> None:
+    def receive(self, encoded: bytes, *, is_anonymous: bool = False) -> None:
         """Adopt the descriptors that count and are newer than the known ones."""
         try:
-            received = DESCRIPTORS.decode(encoded)[:count_max]
+            received = DESCRIPTORS.decode(encoded)[: 1 if is_anonymous else None]
         except Refused:
             return
         known = {descriptor.node: descriptor for descriptor in self._learned.descriptors}
         for descriptor in received:
             previous = known.get(descriptor.node)
-            if previous == descriptor or not self._counts(descriptor):
+            is_throttled = is_anonymous and descriptor.node in self._served_peers
+            if is_throttled or previous == descriptor or not self._counts(descriptor):
                 continue
             has_same_key = previous is not None and previous.key_hash == descriptor.key_hash
             newest_ms = previous.made_ms if previous is not None and has_same_key else -1
@@ -150,6 +155,12 @@ class PeerDirectory:
                 continue
             if not descriptor.is_signed_for(self._network_hash):
                 break
+            if is_anonymous:
+                self._served_peers.add(descriptor.node)
+            certificates = self._certificates[descriptor.key_hash]
+            if len(certificates | {descriptor.certificate}) > CERTIFICATES_MAX:
+                continue
+            certificates.add(descriptor.certificate)
             known[descriptor.node] = descriptor
             self._report_new_address(descriptor)
         if tuple(known.values()) != self._learned.descriptors:
@@ -193,7 +204,7 @@ class PeerDirectory:
     async def _serve_exchange(self, message: bytes, sender: NodeId | None) -> bytes:
         """Take a peer's descriptors and return ours. An unknown node may only introduce itself."""
         if sender is None:
-            self.receive(message, count_max=1)
+            self.receive(message, is_anonymous=True)
             return b""
         peer = self._connections.find_peer(sender)
         is_retired = peer is None or peer.tls_key_hash in self._learned.retired_keys

@@ -3,7 +3,7 @@
 import asyncio
 import copy
 import ssl
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
@@ -24,13 +24,14 @@ from tallystick.cli.site.files import (
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import escape_controls, show_json
 from tallystick.common.address import HostPort
+from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.trust import Trust, get_shared_trust
 from tallystick.network.transport.address_descriptor import DESCRIPTORS, AddressDescriptor
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.node.config import NodeConfig, load_config
-from tallystick.node.peer_directory import read_learned_peers
+from tallystick.node.peer_directory import CLOCK_LEAD_MS_MAX, read_learned_peers
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.endpoints import Endpoints, Silent, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
@@ -124,12 +125,19 @@ async def _fetch_descriptors(
                 received += DESCRIPTORS.decode(bytes.fromhex(encoded))
     finally:
         await endpoints.close()
-    keys = {member.id: member.tls_key_hash for member in trust.list_validators(trust.epoch)}
+    return _select_descriptors(received, trust)
+
+
+def _select_descriptors(received: Iterable[AddressDescriptor], trust: Trust) -> Descriptors:
+    """Each gets its name from the ledger, so that no validator can pose as another bank's."""
+    members = {member.id: member for member in trust.list_validators(trust.epoch)}
     network_hash = genesis_hash(trust.genesis)
     return {
-        descriptor.node: descriptor
+        descriptor.node: msgspec.structs.replace(descriptor, name=member.name)
         for descriptor in sorted(set(received), key=lambda descriptor: descriptor.made_ms)
-        if keys.get(descriptor.node) == descriptor.key_hash
+        if (member := members.get(descriptor.node)) is not None
+        and member.tls_key_hash == descriptor.key_hash
+        and descriptor.made_ms <= unix_ms() + CLOCK_LEAD_MS_MAX  # or it would outrank later ones
         and descriptor.is_signed_for(network_hash)
     }
 

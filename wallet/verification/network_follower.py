@@ -59,7 +59,10 @@ class NetworkFollower:
         if self._adds_fallbacks and endpoint.listed in (*first.endpoints, *first.balancers):
             pool.add_fallbacks(self._latest.fallbacks)
         entry = self._find_latest_entry(endpoint.listed)
-        if has_other_key or endpoint.entry.pin != entry.pin:
+        # A bank could list the key of a books service or an observer for its own validator.
+        is_validator = endpoint.is_fallback or endpoint.listed in first.endpoints
+        has_other_key &= is_validator
+        if has_other_key or (is_validator and endpoint.entry.pin != entry.pin):
             with suppress(Refused):
                 if (member := self._trust.trace_validator(entry.pin)[1]) is not None:
                     key_hash = member.tls_key_hash.hex()

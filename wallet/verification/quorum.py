@@ -4,6 +4,7 @@ validator.
 
 from collections.abc import Set as AbstractSet
 
+from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.verification.response_checks import Checker
 
@@ -18,7 +19,7 @@ class ResponseQuorum:
         known_pins = endpoints.primary_pins
         primary_keys = frozenset(filter(checker.is_member, known_pins)) or known_pins
         fallback_keys = {endpoint.entry.pin for endpoint in endpoints.all if endpoint.is_fallback}
-        self._keys = primary_keys | fallback_keys
+        self._keys = primary_keys | {key for key in fallback_keys if not _is_retired(checker, key)}
         self.needed = max(1, min(checker.members.faults + 1, len(primary_keys)))
         """The number of matching responses required: f+1, or fewer if fewer validators are
         known.
@@ -33,3 +34,8 @@ class ResponseQuorum:
     def count_validators(self, responders: AbstractSet[bytes]) -> int:
         """Return how many of these TLS keys belong to validators. Observers do not count."""
         return len(responders & self._keys)
+
+
+def _is_retired(checker: Checker, key: bytes) -> bool:
+    was_validator, successor = get_shared_trust(checker.genesis).trace_validator(key)
+    return was_validator and (successor is None or successor.tls_key_hash != key)

@@ -4,15 +4,21 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
+from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
+from tallystick.cli.site import refresh
 from tallystick.network.transport import peer_messages
 from tallystick.network.transport.address_descriptor import (
     DESCRIPTORS,
     AddressDescriptor,
     sign_descriptor,
 )
-from tallystick.network.transport.tls import create_client_context
+from tallystick.network.transport.tls import (
+    build_certificate,
+    create_client_context,
+    load_signing_key,
+)
 from tallystick.node import peer_directory
 from tallystick.node.peer_directory import CLOCK_LEAD_MS_MAX, PeerDirectory, read_learned_peers
 from tests.security.peer_cluster import GENESIS, PeerCluster
@@ -135,3 +141,23 @@ async def test_anonymous_client_learns_nothing_and_is_limited(site, monkeypatch)
     async with asyncio.timeout(120):
         await asyncio.gather(reader.read(), return_exceptions=True)
     writer.close()
+
+
+async def test_validator_cannot_flood_a_node_with_descriptors_or_certificates(site):
+    for made_ms in (1, 2):
+        await site.directory._serve_exchange(DESCRIPTORS.encode((site.sign(OLD, made_ms),)), None)
+    assert [entry.made_ms for entry in site.offer()] == [1]
+    identity = site.cluster.ensure_identity(OLD)
+    for made_ms in range(2, peer_directory.CERTIFICATES_MAX + 2):
+        certificate = build_certificate("bank", load_signing_key(identity), ["localhost"])
+        identity.certificate.write_bytes(certificate.public_bytes(Encoding.PEM))
+        (adopted,) = site.offer(site.sign(OLD, made_ms))
+    assert adopted.made_ms == peer_directory.CERTIFICATES_MAX
+
+
+async def test_refresh_ignores_a_future_descriptor_and_a_self_chosen_name(site, monkeypatch):
+    monkeypatch.setattr(refresh, "genesis_hash", lambda _: GENESIS)
+    member = SimpleNamespace(id=OLD, name="north", tls_key_hash=site.members[OLD])
+    trust = SimpleNamespace(genesis=None, epoch=0, list_validators=lambda _: [member])
+    selected = refresh._select_descriptors([site.sign(OLD, 5), site.sign(OLD, 2**62)], trust)
+    assert (selected[OLD].made_ms, selected[OLD].name) == (5, "north")
