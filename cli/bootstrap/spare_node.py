@@ -9,6 +9,7 @@ import secrets
 import shutil
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,7 @@ import msgspec
 
 from tallystick.cli.bootstrap.validator_keys import MemberKeys, create_member_keys
 from tallystick.cli.operator_support.settings_edits import Values, apply_edits, read_text_and_values
+from tallystick.common.atomic_files import sync_file, sync_folder, write_output
 from tallystick.common.key_source import ExternalKey
 from tallystick.network.transport.peer import find_pinned_certificate_error
 from tallystick.network.wire import bounds
@@ -29,6 +31,7 @@ from tallystick.node.storage.folder_contents import is_folder_unused
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.key_sources import create_key_file, open_key
 from tallystick.server.config import ConfigError
+from tallystick.server.http.credential_store import KEY_CACHE_FOLDER
 
 _NODE_LOCAL_PATHS: Final[Mapping[str, int | str]] = {
     "tls_key": "keys/tls.key",
@@ -93,7 +96,7 @@ def prepare_spare(
     directory. A port of 0 reuses the old node's port.
     """
     if not is_folder_unused(folder):
-        raise OperationalError(f"{folder} already exists; specify a new or empty directory")
+        raise OperationalError(f"{folder} already exists; remove it, or use an empty directory")
     is_valid_id = 0 <= spare_id <= bounds.MEMBER_ID_MAX and spare_id != old_config.id
     if old_config.role != "member" or not is_valid_id:
         raise OperationalError(
@@ -122,12 +125,17 @@ def prepare_spare(
     )
     if keys.vote_key_uri:
         config_text = apply_edits(config_text, {"vote_key": keys.vote_key_uri})
-    (folder / "node.toml").write_text(config_text, "utf-8")
     _copy_public_files(old_config, folder)
+    with suppress(OSError):  # without the rotations, the spare would accept replaced issuer keys
+        shutil.copytree(old_config.data / KEY_CACHE_FOLDER, folder / "data" / KEY_CACHE_FOLDER)
     learned = read_learned_peers(old_config.data)
     if descriptors := tuple(entry for entry in learned.descriptors if entry.node != spare_id):
         content = msgspec.json.encode(LearnedPeers(descriptors, learned.retired_keys))
         (folder / "data" / FILE_NAME).write_bytes(content)
+    for path in folder.rglob("*"):  # the ledger is about to depend on these files
+        sync_file(path) if path.is_file() else sync_folder(path)
+    write_output(folder / "node.toml", config_text.encode())  # last: it marks a complete folder
+    sync_folder(folder.parent)
     peer_table = (
         "[[peers]]\n"
         f"id = {spare_id}\n"

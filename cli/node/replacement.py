@@ -113,9 +113,9 @@ def _update_endpoint(path: Path, node: NodeConfig) -> None:
     for entry in document["endpoints"]:
         if entry["name"] == node.name:
             key_hash = spki_hash(node.tls_certificate.read_bytes()).hex()
-            address = HostPort(
-                urlsplit(entry["url"]).hostname or "", node.advertised_api_port or node.api_port
-            )
+            translated_port = 0 if "public_url" in entry else node.advertised_api_port
+            host = urlsplit(entry["url"]).hostname or ""
+            address = HostPort(host, translated_port or node.api_port)
             entry |= {"node": node.id, "tls_key_hash": key_hash, "url": f"https://{address}"}
             if "certificate" in entry:
                 entry["certificate"] = os.path.relpath(node.tls_certificate, path.parent)

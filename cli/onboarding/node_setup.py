@@ -6,7 +6,6 @@ created by `cli.systemd`, and the governor admits a validator with the `wallet` 
 
 import json
 import shutil
-import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
@@ -24,7 +23,7 @@ from tallystick.cli.onboarding.node_descriptors import (
     Invitation,
     encode_json_file,
 )
-from tallystick.common.address import is_ip_address
+from tallystick.common.address import has_local_address, is_ip_address
 from tallystick.common.atomic_files import write_output
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.transport.tls import create_tls_identity
@@ -268,12 +267,8 @@ def select_listen_address(host: str) -> str:
     """
     if not is_ip_address(host):
         return "::"
-    try:
-        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe:
-            probe.bind((host, 0))
-    except OSError:  # behind NAT, a load balancer or a container's published port
-        return "::" if ":" in host else "0.0.0.0"  # noqa: S104
-    return host
+    wildcard = "::" if ":" in host else "0.0.0.0"  # noqa: S104
+    return host if has_local_address(host) else wildcard
 
 
 def select_local_host(host: str) -> str:

@@ -4,16 +4,19 @@ details that other banks need.
 
 import json
 import shutil
+import sys
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
+from tallystick.cli.bootstrap import spare_node
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.bootstrap.spare_node import prepare_spare
 from tallystick.cli.members import commands as membership
 from tallystick.cli.node.commands import node_app
+from tallystick.cli.node.replacement import _update_endpoint
 from tallystick.cli.onboarding.add_peer import add_peer
 from tallystick.cli.onboarding.node_descriptors import Card
 from tallystick.network.transport.tls import create_tls_identity
@@ -197,3 +200,27 @@ def test_hash_argument_requires_64_hex_digits(text: str) -> None:
 
     with pytest.raises(typer.BadParameter, match="64 hex digits"):
         membership._parse_hex(text)
+
+
+def test_spare_keeps_the_rotations_of_issuer_keys(old_config: NodeConfig, tmp_path: Path) -> None:
+    (tmp_path / "issuer-keys").mkdir()
+    (tmp_path / "issuer-keys" / "bank-x.json").write_text("rotated")
+    folder = old_config.source.parent.with_name("rotated")
+    prepare_spare(replace(old_config, data=tmp_path), 501, folder, 0, 0)
+    assert (folder / "data/issuer-keys/bank-x.json").read_text() == "rotated"
+
+
+def test_interrupted_spare_has_no_configuration(old_config: NodeConfig, monkeypatch) -> None:
+    monkeypatch.setattr(spare_node, "_copy_public_files", lambda *_: sys.exit())
+    folder = old_config.source.parent.with_name("interrupted")
+    with pytest.raises(SystemExit):
+        prepare_spare(old_config, 501, folder, 0, 0)
+    assert not (folder / "node.toml").exists()
+
+
+def test_replacement_behind_nat_keeps_the_local_port(old_config: NodeConfig, tmp_path) -> None:
+    path, url = tmp_path / "network.json", f"https://127.0.0.1:{old_config.api_port}"
+    entry = {"name": old_config.name, "url": url, "public_url": "https://192.0.2.1:443"}
+    path.write_text(json.dumps({"endpoints": [entry]}))
+    _update_endpoint(path, replace(old_config, advertised_api_port=443))
+    assert json.loads(path.read_text())["endpoints"][0]["url"] == url
