@@ -15,10 +15,12 @@ import pytest
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
+from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
+from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.payment.payment_lookup import (
     find_outcome_for_used_id,
@@ -529,4 +531,21 @@ async def test_later_attempt_without_uetr_settles_once(net, new_gateway_dir, txi
             "ACSC",
             "RJCT AM05",
         ]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_return_without_uetr_is_paid_once_and_uses_up_the_refund(net, new_gateway_dir, txid):
+    (original,) = read([sepa_payment(txid).encode()])
+    paid_id, books = derive_message_key(original), net.folder / "books" / "books.toml"
+    async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
+        assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
+        before = await fetch_payee_balance(net)
+        async with run_gateway(new_gateway_dir(), books=books) as hub:
+            await wait_until_indexed(hub, paid_id)
+            (payment,) = await bank.history(limit=1)
+            returned = to_sepa(payment_on(UETR, 0, RETURN), txid)
+            assert await hub.answers(returned) == ["ACSC"]
+            await hub.answers(returned.replace("M-1", "M-2", 1))
+        with pytest.raises(RefundTooLarge):
+            await bank.refund(payment, "1.00")
     assert await fetch_payee_balance(net) == before + 1_00

@@ -17,7 +17,6 @@ from tallystick.network.iso20022.values import (
     ResolvedPayment,
 )
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.errors import require_present
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.sender import OutboundNotice
@@ -51,12 +50,16 @@ def build_response_notices(
     notices = {}
     for payment in resolution.payments:
         ids, uetrs = payment.original.ids, list_uetrs(payment.original)
-        matches = (_find_first_received(snapshot, own_bank, uetr) for uetr in uetrs)
-        if (received := next(filter(None, matches), None)) is None:
+        matches = ((uetr, _list_received(snapshot, own_bank, uetr)) for uetr in uetrs)
+        uetr, received = next((match for match in matches if match[1]), ("", []))
+        if not received:
             name = f"UETR {ids.uetr}" if ids.uetr else f"TxId {ids.transaction} and no UETR"
             not_found = f"No payment with the {name} was received from another bank."
             return describe_gap(snapshot, own_bank) or not_found
-        bank, id_ = received
+        # Any bank can predict a derived UETR, so the first payment need not be the original.
+        if uetr != ids.uetr and len({bank for _, bank, _ in received}) > 1:
+            return f"Several banks have paid with the TxId {ids.transaction}. Reply directly."
+        _, bank, id_ = min(received)  # later ones may be copies
         banks.add(bank)
         notices[id_] = OutboundNotice(_notice_id_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
     if len(banks) > 1:
@@ -64,21 +67,16 @@ def build_response_notices(
     return banks.pop(), list(notices.values())
 
 
-def _find_first_received(
+def _list_received(
     snapshot: ReadSnapshot, own_bank: int, uetr: str
-) -> tuple[int, bytes] | None:
-    """Return the bank and id of the first payment received with a UETR. Later ones may be
-    copies.
-    """
-    received = [
+) -> list[tuple[int, int, bytes]]:
+    """Return the position, payer's bank and id of each payment received with a UETR."""
+    return [
         (payment.position, payment.payer_bank, payment.id)
         for payment in find_settled_by_uetr(snapshot, uetr, "pacs.008", "pacs.009")
-        if payment.payee_bank == own_bank and payment.payer_bank not in (None, own_bank)
+        if payment.payee_bank == own_bank and payment.payer_bank is not None
+        if payment.payer_bank != own_bank
     ]
-    if not received:
-        return None
-    _, bank, id_ = min(received)
-    return require_present(bank, "a received payment has no bank"), id_
 
 
 async def find_recall_refusal(

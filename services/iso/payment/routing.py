@@ -169,6 +169,11 @@ class DirectoryRouter:
             return gateway_rejection_status(
                 "AGNT", "InstdAgt is not the bank that made the original payment."
             )
+        is_ambiguous = any(payment.payer_bank != bank for payment in received)
+        if is_ambiguous and instructed is None and not returned.original.ids.uetr:
+            # Any bank can predict a derived UETR, so the first payment need not be the original.
+            text = "Several banks have paid with this TxId. Add InstdAgt to the payee directory."
+            return Verdict(PENDING, None, text)
         original = received[0]
         key = Key(Side.GOT, bank, original.id)
         if not is_return_allowed(snapshot.connection, self._bank, key, original.payer):

@@ -82,3 +82,20 @@ async def test_payee_refuses_payment_that_it_has_received_with_a_uetr(fake_ledge
         await MessageIndexer(birch.database, birch.vault).index_missing()
         assert (await send_payment(fake_ledger, alder, make_message())).code == "AM05"
         assert isinstance(await send_payment(fake_ledger, cedar, make_message()), bytes)
+
+
+async def test_bank_that_predicts_a_txid_gets_no_recall_response_or_return(fake_ledger, tmp_path):
+    id_, payee = derive_message_key(make_message()), fake_ledger.get_root_holder(BIRCH)
+    alder, cedar = map(fake_ledger.get_root_holder, (ALDER, CEDAR))
+    fake_ledger.seal(fake_ledger.make_transfer(alder, cedar, 1250_75, "EUR"))
+    async with open_gateways(tmp_path, fake_ledger, BIRCH) as (birch,):
+        for payer in (cedar, alder):
+            fake_ledger.seal(fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", id_))
+        await birch.index_and_deliver()
+        response = make_message("camt.029.001.09")
+        error = await birch.books.run_query(
+            build_response_notices, BIRCH, derive_message_key(response), response, response.content
+        )
+        router = DirectoryRouter(birch.books, birch.vault, BIRCH, lambda: fake_ledger.now_ms)
+        (status,) = await router.resolve_routes([make_message("pacs.004.001.09")])
+    assert (error.startswith("Several banks"), status.status) == (True, "PDNG")
