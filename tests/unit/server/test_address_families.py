@@ -1,8 +1,10 @@
 """Tests servers and their local clients in network namespaces with IPv4, IPv6 or both."""
 
+import os
 import socket
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -10,16 +12,24 @@ from tallystick.network.transport.listen_socket import resolve_listen_host
 
 UNSHARE = ["unshare", "--map-root-user", "--net"]
 CHECK_SERVERS = """
-import socket, sys
+import asyncio, socket, sys
 from dataclasses import replace
 from pathlib import Path
 import uvloop
+from localnet.gateway import LocalGateway
+from localnet.network import LocalNetwork
 from prometheus_client import CollectorRegistry
 from tallystick.cli.operator_support.node_request import query_node
 from tallystick.common.address import HostPort
 from tallystick.node.config import load_config
 from tallystick.node.preflight import check_listen_address
 from tallystick.server.http.health_server import HealthServer
+from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.web3_process import Web3Server
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.iso.http_client import _connect
+from tallystick.services.iso.service import open_gateway
 from tallystick.testing import running_network
 
 folder, loopbacks = Path(sys.argv[1]), sys.argv[2:]
@@ -35,6 +45,24 @@ async def check_health_server():
             socket.create_connection((address, 7000)).close()
         await server.stop()
 
+async def check_web3(source):
+    config = load_books(source)
+    database = open_books(config, source)
+    server = Web3Server(config, source, database, "127.0.0.1", 7001)
+    await server.start()
+    socket.create_connection((loopbacks[0], 7001)).close()
+    await server.stop()
+    await database.close()
+
+async def check_gateway(source, token):
+    config = load_gateway(source)
+    async with open_gateway(config, source) as gateway:
+        listen = HostPort.parse(config.listen)
+        await gateway.server.start(listen.host, listen.port)
+        client = _connect(config, token, 60)
+        assert (await asyncio.to_thread(client.request, "GET", "/healthz"))[0] == 200
+        await gateway.server.stop()
+
 uvloop.run(check_health_server())
 with running_network(folder, members=2) as network:
     network.raise_to_latest_level()  # a wallet sends transactions, and the peers order them
@@ -42,6 +70,13 @@ with running_network(folder, members=2) as network:
     assert config.api_host == loopbacks[0]
     for host in ("::", "127.0.0.1"):
         assert "ready" in query_node(replace(config, api_host=host), "/readyz", None)
+    network.start_books()
+    with network.blocking_wallet("bank-a") as wallet:
+        wallet.history()
+    uvloop.run(check_web3(folder / "books/books.toml"))
+    gateway = LocalGateway(LocalNetwork(folder), "bank-a", passes=False, port=7002)
+    gateway.create_config()
+    uvloop.run(check_gateway(gateway.config, folder / "tokens/bank-a.jwt"))
 """
 
 
@@ -63,7 +98,8 @@ def test_servers_and_clients_use_the_available_address_families(tmp_path, setup,
     script = f'ip link set lo up && {setup} && mount --bind "$0" /etc/hosts && exec "$@"'
     check = [sys.executable, "-c", CHECK_SERVERS, tmp_path / "net", *loopbacks]
     command = [*UNSHARE, "--mount", "sh", "-c", script, hosts, *check]
-    process = subprocess.run(command, check=False, capture_output=True, text=True)
+    env = os.environ | {"PYTHONPATH": str(Path(__file__).parents[3] / "scripts")}
+    process = subprocess.run(command, check=False, capture_output=True, text=True, env=env)
     assert process.returncode == 0, process.stderr
 
 
