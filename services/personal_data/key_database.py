@@ -259,6 +259,7 @@ class PostgresKeyDatabase:
             target=self._loop.run_forever, name="people-keys", daemon=True
         )
         self._thread.start()
+        self._closing_lock, self._is_closed = threading.Lock(), False
 
     def exists(self) -> bool:
         return self._run_transaction(
@@ -335,13 +336,26 @@ class PostgresKeyDatabase:
                     return await connection.run_sync(work)
 
         with _translate_errors(postgres_error_message, self.where, self._label):
-            future = asyncio.run_coroutine_threadsafe(run(), self._loop)
+            with self._closing_lock:
+                if self._is_closed:
+                    raise OperationalError(f"{self._label} has been closed")
+                future = asyncio.run_coroutine_threadsafe(run(), self._loop)
             if in_greenlet():  # called in another database's transaction; do not block its loop
                 return await_only(asyncio.wrap_future(future))
             return future.result()
 
     def close(self) -> None:
-        asyncio.run_coroutine_threadsafe(self._engine.dispose(), self._loop).result()
+        """Cancel the running transactions, whose threads would otherwise wait forever."""
+
+        async def shut_down() -> None:
+            for task in (tasks := asyncio.all_tasks() - {asyncio.current_task()}):
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+            await self._engine.dispose()
+
+        with self._closing_lock:
+            self._is_closed = True
+        asyncio.run_coroutine_threadsafe(shut_down(), self._loop).result()
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()

@@ -3,8 +3,10 @@ it.
 """
 
 import random
+from concurrent.futures import CancelledError, ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
+from threading import Event
 
 import pytest
 from sqlalchemy import select, text
@@ -142,3 +144,21 @@ def test_scrub_check_fails_for_non_owner_role(server, postgres):
         pytest.raises(OperationalError, match="does not own these tables"),
     ):
         clerk.check_can_scrub()
+
+
+def test_close_ends_transactions_that_other_threads_wait_for(server):
+    """Otherwise a service that is stopped under load never exits."""
+    keys, has_started = open_key_database(server.create_database(), Path()), Event()
+
+    def sleep(connection):
+        has_started.set()
+        connection.execute(text("SELECT pg_sleep(3600)"))
+
+    with ThreadPoolExecutor() as pool:
+        reader = pool.submit(keys.read, sleep)
+        assert has_started.wait(60)
+        keys.close()
+        with pytest.raises(CancelledError):
+            reader.result()
+    with pytest.raises(OperationalError, match="has been closed"):
+        keys.read(sleep)
