@@ -44,7 +44,7 @@ class Campaign:
         self.traffic.start(per_s)
         started_s, faults = time.monotonic(), list[str]()
         # A gateway stores 500 messages in one transaction.
-        for file_size in cycle((600, 40, 40, 40, 40)):
+        for file_size in cycle((520, 40, 40, 40, 40)):
             if (
                 len(self.fault_counts) == len(FAULTS)
                 and time.monotonic() > started_s + 60 * minutes

@@ -67,7 +67,7 @@ class HubTraffic:
     def close(self) -> None:
         self._is_finished.set()
         self._is_closed.set()
-        self._pool.shutdown(cancel_futures=True)
+        self._pool.shutdown(wait=False, cancel_futures=True)
 
     def send_file(self, payer: str, count: int, port: int = 0) -> None:
         """Submit a file of pacs.008 messages or a pain.001, which is resent or not, by chance."""
@@ -203,7 +203,10 @@ def run_hubs(
     )
     with ExitStack() as stack:
         stack.callback(network.stop)
-        network.found()
+        with ThreadPoolExecutor() as pool:
+            database = pool.submit(network.start_database)
+            network.found()
+        database.result()
         network.start_banks({"deliver_to": "https"})
         if network.fallbacks:
             raise ScriptError("; ".join(network.fallbacks))

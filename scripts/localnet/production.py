@@ -119,7 +119,7 @@ class ProductionNetwork:
         values = {bank.name: dict(settings or {}) for bank in self.banks}
         if self.hsm is not None:
             values[BANK_B]["hsm"] = self.hsm.uri(SERVICES_TOKEN, "KEY").replace(";object=KEY", "")
-        if url := self._start_database():
+        if url := self.start_database():
             values[BANK_B]["database"] = url
         self.central_bank.start(BOOKS)
         self._for_each_bank(lambda bank: bank.set_up(values[bank.name], lists or {}))
@@ -164,8 +164,13 @@ class ProductionNetwork:
         hsm.create_token(SERVICES_TOKEN)
         return hsm
 
-    def _start_database(self) -> str:
-        """Start bank-b's PostgreSQL server and return its URL, or "" if there is none."""
+    def start_database(self) -> str:
+        """Start bank-b's PostgreSQL server and return its URL, or "" if there is none.
+
+        A redundant bank's cluster may be started before the network is founded.
+        """
+        if self.is_redundant and self.database_server is not None:
+            return self.cluster.connection_url("tallystick", "read-write")
         fallback = f"{BANK_B} uses SQLite, because"
         if not (postgres.is_installed() or self._install("postgresql", fallback)):
             return ""

@@ -37,7 +37,7 @@ _CLUSTER_SETTINGS: Final[dict[str, Any]] = {
             "wal_keep_size": "256MB",
             "hot_standby": "on",
             "hot_standby_feedback": "on",
-            "max_connections": 100,
+            "max_connections": 200,
             # Replicas look for the new primary every second instead of every five.
             "wal_retrieve_retry_interval": "1s",
         },
