@@ -7,7 +7,7 @@ send a fallback only the copy, and other servers refuse it.
 
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
-from typing import Final
+from typing import Any, Final
 
 OWN_ISSUER_PREFIX: Final = "https://tallystick.invalid/issuers/"
 FALLBACK_CLAIM: Final = "fallback_signature"
@@ -18,13 +18,17 @@ def derive_fallback_token(token: str) -> str:
 
     An identity provider's token is returned as it is.
     """
-    try:
-        header, payload, _ = token.split(".")
-        content = urlsafe_b64decode(payload + "==")
-        claims = dict(json.loads(content))
-    except (TypeError, ValueError):
-        return ""
+    claims = read_unverified_claims(token)
     if not (signature := str(claims.get(FALLBACK_CLAIM, ""))):
         return "" if str(claims.get("iss")).startswith(OWN_ISSUER_PREFIX) else token
-    payload = urlsafe_b64encode(content.replace(signature.encode(), b"")).rstrip(b"=").decode()
-    return f"{header}.{payload}.{signature}"
+    header, payload, *_ = token.split(".")
+    content = urlsafe_b64decode(payload + "==").replace(signature.encode(), b"")
+    return f"{header}.{urlsafe_b64encode(content).rstrip(b'=').decode()}.{signature}"
+
+
+def read_unverified_claims(token: str) -> dict[str, Any]:
+    """Return a token's claims, or none if it is malformed."""
+    try:
+        return dict(json.loads(urlsafe_b64decode(token.split(".")[1] + "==")))
+    except (IndexError, TypeError, ValueError):
+        return {}

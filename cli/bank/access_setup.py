@@ -3,7 +3,6 @@
 import json
 import re
 import secrets
-from base64 import urlsafe_b64decode
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from pathlib import Path
@@ -20,6 +19,7 @@ from tallystick.cli.founding.charter import JOINT_GOVERNOR_NAME
 from tallystick.cli.onboarding.token_issuers import ISSUERS_FILE
 from tallystick.cli.operator_support.settings_edits import read_text_and_values
 from tallystick.cli.wallet_support.wallet_factory import locate_profile
+from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import OperationalError
@@ -145,9 +145,8 @@ def _list_people(context: SetupContext) -> dict[str, Grant]:
 def _read_claims(context: SetupContext, login: str) -> dict[str, Any]:
     """Return the unverified claims of one of the bank's own tokens, or none if it is unreadable."""
     try:
-        payload = context.folder.token(login).read_text("utf-8-sig").split(".")[1]
-        return dict(json.loads(urlsafe_b64decode(payload + "==")))
-    except (FileNotFoundError, IndexError, TypeError, ValueError):
+        return read_unverified_claims(context.folder.token(login).read_text("utf-8-sig"))
+    except (FileNotFoundError, ValueError):
         return {}
 
 

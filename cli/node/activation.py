@@ -41,10 +41,11 @@ async def activate_spare(
     if status.is_active:
         return
     unsigned = structs.replace(unsigned, account=AccountId(status.account))
-    if (file := options.approvals) is None:
-        approval = approvals.create_approval(
-            unsigned, wallet.digester, status.keys, status.threshold
-        )
+    if (file := options.approvals) is not None:
+        until_ms = wallet._approval_deadline_ms(unsigned, wallet.now_ms())
+        unsigned = structs.replace(unsigned, valid_until_ms=until_ms)
+    approval = approvals.create_approval(unsigned, wallet.digester, status.keys, status.threshold)
+    if file is None:
         if approval.threshold > 1:
             hint = "Pass --approvals FILE."
             raise BadFile(f"{approval.threshold} root keys must sign the activation", hint=hint)
@@ -55,11 +56,6 @@ async def activate_spare(
         if structs.replace(approval.transaction, **fields) != unsigned:
             raise BadFile(f"{file} does not activate this spare", hint="Choose another name.")
     else:
-        until_ms = wallet._approval_deadline_ms(unsigned, wallet.now_ms())
-        unsigned = structs.replace(unsigned, valid_until_ms=until_ms)
-        approval = approvals.create_approval(
-            unsigned, wallet.digester, status.keys, status.threshold
-        )
         write_output(file, approvals.to_bytes(approval), private=True, replace=False)
         report_approval_file(file, approval, as_json)
         typer.echo("Then run this command again.", err=True)
@@ -88,9 +84,7 @@ def _build_activation(wallet: Wallet, member: int, spare: NodeConfig) -> Activat
 
 
 async def _deliver(
-    spare: NodeConfig,
-    activation: Transaction,
-    timeout_s: float,
+    spare: NodeConfig, activation: Transaction, timeout_s: float
 ) -> ActivationStatus:
     """Send the activation until the spare is active, or an unsigned one's signers are known."""
     peers, deadline_s = load_active_peers(spare), time.monotonic() + timeout_s

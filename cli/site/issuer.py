@@ -1,10 +1,8 @@
 """The command `tallystick network rotate-issuer`."""
 
 import asyncio
-import json
-from base64 import urlsafe_b64decode
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Final
 
 import typer
 
@@ -21,6 +19,7 @@ from tallystick.cli.operator_support.settings_edits import read_text_and_values
 from tallystick.cli.site.files import list_servers
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
+from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.auth.key_rotation import apply_rotations
 from tallystick.wallet.tabular.text_encoding import decode_secret
@@ -82,11 +81,7 @@ def _sign_tokens_again(party: PartyFolder, key: IssuerSigningKey, now_s: int) ->
     """Sign the issuer's tokens with the same claims, and so with the same scopes and ids."""
     names = []
     for path in sorted((party.path / "tokens").glob("*.jwt")):
-        try:
-            payload = decode_secret(path.read_bytes()).split(".")[1]
-            claims: dict[str, Any] = dict(json.loads(urlsafe_b64decode(payload + "==")))
-        except (IndexError, TypeError, ValueError):
-            continue
+        claims = read_unverified_claims(decode_secret(path.read_bytes()))
         if claims.get("iss") == key.url:  # others come from the party's identity provider
             if path.stem in (party.name, *_LAUNCH_TOKENS):
                 claims["exp"] = now_s + TOKEN_DAYS * 86_400

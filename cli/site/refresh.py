@@ -101,11 +101,8 @@ def refresh(
 def _build_via_entry(network: NetworkFile, via: str, key_hash: str) -> EndpointEntry:
     key_hash = key_hash or network.endpoints[0].tls_key_hash
     try:
-        entry = {
-            "name": via[:64],
-            "url": f"https://{HostPort.parse(via)}",
-            "tls_key_hash": key_hash,
-        }
+        url = f"https://{HostPort.parse(via)}"
+        entry = {"name": via[:64], "url": url, "tls_key_hash": key_hash}
         return msgspec.convert(entry, EndpointEntry)
     except (ValueError, msgspec.ValidationError):
         raise OperationalError("--via must be HOST:PORT, and --key-hash 64 hex digits") from None

@@ -18,8 +18,11 @@ class ResponseQuorum:
     def __init__(self, checker: Checker, endpoints: Endpoints) -> None:
         known_pins = endpoints.primary_pins
         primary_keys = frozenset(filter(checker.is_member, known_pins)) or known_pins
-        fallback_keys = {endpoint.entry.pin for endpoint in endpoints.all if endpoint.is_fallback}
-        self._keys = primary_keys | {key for key in fallback_keys if not _is_retired(checker, key)}
+        self._keys = primary_keys
+        for key in (endpoint.entry.pin for endpoint in endpoints.all if endpoint.is_fallback):
+            was_validator, successor = get_shared_trust(checker.genesis).trace_validator(key)
+            if not was_validator or (successor and successor.tls_key_hash == key):  # not retired
+                self._keys |= {key}
         self.needed = max(1, min(checker.members.faults + 1, len(primary_keys)))
         """The number of matching responses required: f+1, or fewer if fewer validators are
         known.
@@ -34,8 +37,3 @@ class ResponseQuorum:
     def count_validators(self, responders: AbstractSet[bytes]) -> int:
         """Return how many of these TLS keys belong to validators. Observers do not count."""
         return len(responders & self._keys)
-
-
-def _is_retired(checker: Checker, key: bytes) -> bool:
-    was_validator, successor = get_shared_trust(checker.genesis).trace_validator(key)
-    return was_validator and (successor is None or successor.tls_key_hash != key)
