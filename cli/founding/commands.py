@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.founding.exchange import find_files_by_format, publish_document
+from tallystick.cli.founding.exchange import NETWORK_FILE, find_files_by_format, publish_document
 from tallystick.cli.founding.options import Exchange, Folder, PasswordFile, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
@@ -316,7 +316,7 @@ def _ensure_founder_config(party: "PartyFolder", exchange: Path | None) -> "Foun
     from tallystick.cli.founding import party_config
     from tallystick.cli.founding.assembly import collect_countersignatures
 
-    is_configured = (party.path / party_config.NETWORK_FILE).exists()
+    is_configured = (party.path / NETWORK_FILE).exists()
     founding = party_config.read_own_founding(party)
     if exchange is None and (founding is not None or not is_configured):
         raise OperationalError("a founder must specify the folder with the ceremony's files")

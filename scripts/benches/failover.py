@@ -78,13 +78,17 @@ def list_scenarios(bank: RedundantBank, seconds: float) -> dict[str, Callable[[]
         with bank.find_lease_holder(service).interrupt(number, service):
             time.sleep(seconds)
 
+    def restart_in_turn() -> None:
+        for instance in bank.instances:
+            instance.restart()
+
     return {
         "undisturbed": partial(time.sleep, seconds),
         **{
             f"{action} {service}": partial(lose, SIGNALS[action], service)
             for service, action in product(LEASES, SIGNALS)
         },
-        "rolling restart": lambda: [instance.restart() for instance in bank.instances],
+        "rolling restart": restart_in_turn,
     }
 
 

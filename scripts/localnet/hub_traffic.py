@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from functools import partial
-from itertools import cycle, permutations
+from itertools import cycle
 from pathlib import Path
 from typing import Final
 
@@ -177,7 +177,7 @@ class HubTraffic:
                 self._spawn(partial(self._submit, [order], False, True))
 
     def _generate_order(self, payer: str, rng: random.Random, text: str = "Invoice") -> Order:
-        payee = dict(permutations(self.hubs))[payer]
+        (payee,) = self.hubs.keys() - {payer}
         uetr = str(uuid.UUID(int=rng.getrandbits(128), version=4))
         customers = rng.choice(self._customers[payer]), rng.choice(self._customers[payee])
         self._payments[uetr] = Order(uetr, *customers, rng.randint(1, AMOUNT_MINOR_MAX), text)

@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 
 from tallystick.network.proofs.payment_events import own_legs, signed_legs
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.ids import TxDigest
+from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.transactions import Instruction, Leg, Payment, Transfer
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.services.books.compliance.cases.pending_payments import BankPayment
@@ -26,8 +26,11 @@ def choose_slice_size(budget_s: float) -> int:
 
 def rebuild_payment(payment: BankPayment, chain: int, until_ms: int) -> Instruction:
     """Return an unsigned transaction with a pending payment's id and legs."""
-    legs = tuple(Leg(payment.payer, *leg) for leg in payment.legs)
-    return Instruction(chain, 0, payment.payer, payment.id, until_ms, ZERO, legs)
+    payer = AccountId(payment.payer)
+    legs = tuple(
+        Leg(payer, AccountId(leg.payee), leg.asset, leg.amount_minor) for leg in payment.legs
+    )
+    return Instruction(chain, 0, payer, PaymentId(payment.id), until_ms, ZERO, legs)
 
 
 def select_limit_holds(

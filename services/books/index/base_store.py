@@ -112,7 +112,9 @@ def delete_unused_bases(connection: Connection) -> None:
     gaps = load_gaps(connection, tables)
     is_unused = BASE_STATES.c.height.not_in([gap.last for gap in gaps])
     if connection.execute(delete(BASE_STATES).where(is_unused)).rowcount:
-        spans = [map(last_block_position, (gap.first - 1, gap.last)) for gap in gaps]
+        spans = [
+            (last_block_position(gap.first - 1), last_block_position(gap.last)) for gap in gaps
+        ]
         outside_gaps = [~GAP_IDS.c.position.between(*span) for span in spans]
         connection.execute(delete(GAP_IDS).where(*outside_gaps))
 

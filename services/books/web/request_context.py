@@ -200,7 +200,7 @@ class PageRequest:
         values |= {"today": self.today.date, "is_today": is_today} | (
             {} if is_today else {"poll": None}
         )
-        values["gaps"] = self.pages.books.gaps if self.identity else ()
+        values["gaps"] = self.pages.books.gaps
         values["account_names"] = self.request.get(_ACCOUNT_NAMES, {})
         return self.pages.renderer.render_page(
             self.request, template, self.now_ms, self.identity, as_of, status, **values

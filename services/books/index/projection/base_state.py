@@ -205,11 +205,12 @@ class _BaseWriter:
 
     def _encode_outcome(self, index: int, payment: BasePayment) -> bytes:
         transaction = decode_canonical(payment.body)
-        origin = self._header.lane, self._header.height, index, int(Cause.TRANSACTION)
+        origin = 1, self._header.lane, self._header.height, index, int(Cause.TRANSACTION)
         identity = body_id(payment.body), payment.digest, kind_number(transaction)
         status = int(_STATUSES.get(payment.state, Status.HELD))
         fields = transaction.account, transaction.id, status, False, payment.reason
-        return OUTCOME.encode(Outcome(1, *origin, *identity, *fields))
+        values = origin + identity + fields
+        return OUTCOME.encode(Outcome(*values))
 
     def _write_holdings(self) -> None:
         """Set each bank's total to its balances and reserved funds."""
