@@ -7,14 +7,16 @@ node opens the staged keys by itself when the ledger lists them (`node.node_keys
 import asyncio
 import math
 import time
-from typing import TYPE_CHECKING, Final
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import typer
 
 from tallystick.cli.operator_support.options import Config, load_node_settings
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
-from tallystick.cli.wallet_support.submission import Sender, Sending
+from tallystick.cli.wallet_support.submission import Sender, Sending, send_and_report
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state import MEMBERSHIP
 from tallystick.network.wire.errors import OperationalError, require_present
@@ -26,6 +28,8 @@ from tallystick.wallet.errors import BadFile, NotFound
 
 if TYPE_CHECKING:
     from tallystick.cli.node.rotation_files import RotationFiles
+
+T = TypeVar("T")
 
 POLL_INTERVAL_S: Final = 0.2
 _RESUME_HINT: Final = "Keep the .next key files, and run the same command again."
@@ -42,15 +46,18 @@ def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) 
 
     settings = load_node_settings(config)
 
-    async def rotate(wallet: Wallet) -> Outcome:
+    async def take_step(step: Callable[[_Rotation], Awaitable[T]], wallet: Wallet) -> T:
         try:
             files = RotationFiles(settings)
             with files.lock():
-                return await _Rotation(wallet, sender, files, settings.id, force).run()
+                return await step(_Rotation(wallet, sender, files, settings.id, force))
         except OperationalError as error:
             raise BadFile(str(error), hint="Correct this and run the command again.") from None
 
-    sender.send(rotate)
+    # Finishing signs nothing, so it must work while the root keys are offline.
+    options = sender.wallet_options
+    needs_key = not options.run(partial(take_step, _Rotation.is_on_ledger), key=False)
+    send_and_report(options, partial(take_step, _Rotation.run), sender.json, sender.id, needs_key)
 
 
 class _Rotation:
@@ -59,6 +66,13 @@ class _Rotation:
     ) -> None:
         self._wallet, self._sender, self._files, self._member = wallet, sender, files, member
         self._force = force
+
+    async def is_on_ledger(self) -> bool:
+        """Return whether keys are staged, and the ledger already lists them."""
+        if (staged_keys := self._files.read_staged_keys()) is None:
+            return False
+        entry, _, _ = await self._fetch_validator_entry()
+        return staged_keys[0] == entry.vote_key
 
     async def run(self) -> Outcome:
         """Complete the rotation and exit, or return the outcome of a transaction that failed."""

@@ -142,7 +142,8 @@ def test_rotation_with_approval_file_finishes_on_second_run(
     assert run_cli(network, "bank-d", "approval", "sign", approval)[0] == 0
     assert run_cli(network, "bank-d", "approval", "send", approval)[0] == 0
 
-    assert rotate(network, "bank-d")[0] == 0
+    offline_key = tmp_path / "offline.json"
+    assert rotate(network, "bank-d", "--keystore", offline_key)[0] == 0
     assert list_staged_files(network, "bank-d") == []
     assert_votes_are_needed_and_valid(network, "bank-a")
 
