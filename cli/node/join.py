@@ -3,10 +3,13 @@ snapshot before the first start.
 """
 
 import asyncio
+import os
 
 from tallystick.cli.ledger.ledger_source import load_node_keys, read_guard_record
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.common.clock import unix_ms
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import NodeConfig
@@ -25,7 +28,10 @@ def join_from_snapshot(settings: NodeConfig, as_json: bool) -> None:
     try:
         settings.data.mkdir(mode=0o700, parents=True, exist_ok=True)
         has_signed = read_guard_record(settings) is not None
-        result = asyncio.run(download_ledger(settings, display, has_signed))
+        # A new bank's books need the block that admitted it, which precedes the snapshot.
+        has_books = os.access(settings.source.parent / ".." / "books" / "books.toml", os.F_OK)
+        since_ms = compute_retention_start_ms(settings) if has_books else None
+        result = asyncio.run(download_ledger(settings, display, has_signed, since_ms))
     except (OSError, OperationalError) as error:
         display.finish()
         fail(str(error))
@@ -41,6 +47,11 @@ def join_from_snapshot(settings: NodeConfig, as_json: bool) -> None:
             f" state root {result.state_root.hex()}"
         )
         print_result(as_json, document, message)
+
+
+def compute_retention_start_ms(settings: NodeConfig) -> int:
+    """Return the block time since which a node that serves a books service needs transactions."""
+    return unix_ms() - max(1, settings.storage.keep_days) * DAY_MS
 
 
 async def download_ledger(

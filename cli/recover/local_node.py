@@ -6,11 +6,9 @@ from pathlib import Path
 
 from tallystick.cli.ledger.ledger_source import open_node_ledger
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.node.join import download_ledger
+from tallystick.cli.node.join import compute_retention_start_ms, download_ledger
 from tallystick.cli.recover.files import write_report
 from tallystick.common.atomic_files import check_writable
-from tallystick.common.clock import unix_ms
-from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.components import open_node_store
@@ -115,7 +113,7 @@ def _download_missing_ledger(settings: NodeConfig, plan: Plan, as_json: bool) ->
     has_ledger = (settings.data / "ledger").exists()
     display = ProgressDisplay(as_json)
     # The bank's books service follows this node, and needs the blocks since it stopped.
-    since_ms = unix_ms() - max(1, settings.storage.keep_days) * DAY_MS
+    since_ms = compute_retention_start_ms(settings)
     try:
         asyncio.run(download_ledger(settings, display, has_signed=False, since_ms=since_ms))
     except OperationalError as error:
