@@ -64,10 +64,30 @@ def require_complete_blocks(snapshot: ReadSnapshot, account: bytes, first: int, 
 
     A time in a gap resolves to the block before it, so a period that ends there counts too.
     """
-    for gap in snapshot.gaps:
-        overlaps = first <= gap.last and gap.first <= last + 1
-        if overlaps and _may_exist_at(snapshot, [account], gap.last):
+    for gap in _list_overlapping_gaps(snapshot, first, last):
+        if _may_exist_at(snapshot, [account], gap.last):
             raise gap.build_error()
+
+
+def require_complete_entries(snapshot: ReadSnapshot, account: bytes, first: int, last: int) -> None:
+    """Like `require_complete_blocks`, but ignore the gaps before the account's first funds.
+
+    A new bank opens its accounts before its books start. The ledger keeps a balance of zero, so a
+    base state leaves an entry for every account that has ever had funds.
+    """
+    accounts, entries = snapshot.tables.accounts.c, snapshot.tables.entries.c
+    query = select(entries.position).where(
+        entries.account.in_(select(accounts.number).where(accounts.account == account)),
+        entries.asset.in_(select(snapshot.tables.assets.c.number)),  # completes the index prefix
+    )
+    for gap in _list_overlapping_gaps(snapshot, first, last):
+        is_early = entries.position <= LedgerPosition(gap.last, INDEX_MAX).position
+        if snapshot.connection.scalar(query.where(is_early).limit(1)) is not None:
+            raise gap.build_error()
+
+
+def _list_overlapping_gaps(snapshot: ReadSnapshot, first: int, last: int) -> list[Gap]:
+    return [gap for gap in snapshot.gaps if first <= gap.last and gap.first <= last + 1]
 
 
 def require_known_state(snapshot: ReadSnapshot, height: int) -> None:

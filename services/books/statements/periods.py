@@ -19,7 +19,7 @@ from tallystick.services.books.queries.business_dates import (
     get_business_period,
 )
 from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.gaps import require_complete_blocks
+from tallystick.services.books.queries.gaps import require_complete_entries
 from tallystick.services.books.queries.index_ranges import list_assets_with_entries
 from tallystick.services.books.queries.name_lookup import (
     assets_by_number,
@@ -101,7 +101,7 @@ def fetch_period_totals(
     Raises `Refused(NOT_READY)` if the period overlaps a gap.
     """
     require_readable_account(snapshot, viewer, account)
-    require_complete_blocks(snapshot, account, period.first_height, period.last_height)
+    require_complete_entries(snapshot, account, period.first_height, period.last_height)
     if not period.by_asset:
         return fetch_statement_totals(
             snapshot, viewer, account, period.first_height, period.last_height, asset

@@ -45,7 +45,7 @@ from tallystick.services.books.queries.business_dates import (
     get_current_business_date,
 )
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.gaps import require_complete_blocks
+from tallystick.services.books.queries.gaps import require_complete_entries
 from tallystick.services.books.queries.index_ranges import list_assets_with_entries
 from tallystick.services.books.queries.name_lookup import (
     assets_by_number,
@@ -274,7 +274,7 @@ class Reporter:
             if report_date > latest_dates[asset.code]:
                 continue
             period = get_business_period(snapshot, asset.code, report_date, self.zone)
-            require_complete_blocks(snapshot, account, period.first_height, period.last_height)
+            require_complete_entries(snapshot, account, period.first_height, period.last_height)
             begin_ms = period.begin_ms
             closed_ms = get_block_time_ms(snapshot, period.last_height)
             last_ms = max(begin_ms, closed_ms, min(period.end_ms - 1, snapshot.as_of.time_ms))
