@@ -5,6 +5,7 @@ See docs/internals/testing.md.
 """
 
 import sys
+import zlib
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -62,11 +63,21 @@ PRODUCTION_TESTS = "tests/production"
 payment is held if screening takes more than two seconds.
 """
 PRODUCTION_FORMS = ("ordinary", "confidential")
+OPERATIONS_TESTS = "tests/operations"
+CHAOS_TESTS = "tests/chaos"
+"""These two folders also start a production network each."""
 SERVICES = "tests/services"
 """Tests that need brokers, identity providers and other servers, which the first run installs."""
 APPLICATION_TESTS = ("tests/unit/services", "tests/unit/cli", "tests/unit/wallet")
 """About half of the quick unit tests."""
-_NOT_UNIT_TESTS = (*CPU_BOUND_TESTS, *E2E_TESTS, PRODUCTION_TESTS, SERVICES)
+_NOT_UNIT_TESTS = (
+    *CPU_BOUND_TESTS,
+    *E2E_TESTS,
+    PRODUCTION_TESTS,
+    OPERATIONS_TESTS,
+    CHAOS_TESTS,
+    SERVICES,
+)
 
 
 def build_pytest_stage(name: str, *arguments: str, launcher: Sequence[str] = ()) -> Stage:
@@ -94,10 +105,11 @@ def plan_services_run(pytest_args: Sequence[str]) -> Plan:
     return Plan((build_pytest_stage("services", SERVICES, "tests/lifecycle", *pytest_args),))
 
 
-def plan_full_run(pytest_args: Sequence[str], with_e2e: bool) -> Plan:
+def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, rotation: str | None) -> Plan:
     """Start the longest stages early, and keep the stages with the heaviest load apart.
 
-    Unit tests come last, because they are short and keep both cores busy.
+    Unit tests come last, because they are short and keep both cores busy. The commit hash
+    `rotation` selects one form for each production network. Without it, both forms run.
     """
     unit = list(_split_into_stages(list_test_files(["tests"], _NOT_UNIT_TESTS), pytest_args))
     in_order = ("-n", "2", "--dist", "load", "--maxschedchunk", "1")
@@ -107,23 +119,36 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool) -> Plan:
     background: tuple[Stage, ...] = (computing, *_list_static_checks(LOW_PRIORITY))
     if not with_e2e:
         return Plan(tuple(unit), background, SLOTS)
+    production = _list_form_stages(PRODUCTION_TESTS, pytest_args, rotation, 0)
+    operations = _list_form_stages(OPERATIONS_TESTS, pytest_args, rotation, 1)
     queue = (
         build_pytest_stage("services", SERVICES, *pytest_args),
+        *operations[1:],
         *unit[:2],
         build_pytest_stage("end to end, under load", *HEAVY_E2E_TESTS, *pytest_args),
         *_split_into_stages(list_test_files(E2E_TESTS, HEAVY_E2E_TESTS), pytest_args),
+        *_list_form_stages(CHAOS_TESTS, pytest_args, rotation, 1),
         *unit[2:],
     )
-    production = tuple(
+    return Plan(queue, background, SLOTS, before_queue=(*production, operations[0]))
+
+
+def _list_form_stages(
+    folder: str, pytest_args: Sequence[str], rotation: str | None, offset: int
+) -> list[Stage]:
+    """Folders with different offsets get different forms, so each run covers both."""
+    forms: Sequence[str] = PRODUCTION_FORMS
+    if rotation is not None:
+        forms = [forms[(zlib.crc32(rotation.encode()) + offset) % len(forms)]]
+    return [
         build_pytest_stage(
-            f"production, {form}",
-            PRODUCTION_TESTS,
+            f"{folder.removeprefix('tests/')}, {form}",
+            folder,
             *pytest_args,
             launcher=("env", f"TALLYSTICK_TEST_FORM={form}"),
         )
-        for form in PRODUCTION_FORMS
-    )
-    return Plan(queue, background, SLOTS, before_queue=production)
+        for form in forms
+    ]
 
 
 def list_compatibility_checks() -> list[Stage]:

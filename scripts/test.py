@@ -34,7 +34,8 @@ def plan_run(
     if options.services:
         plan = stage_plans.plan_services_run(pytest_args)
     elif options.all or options.long:
-        plan = stage_plans.plan_full_run(pytest_args, with_e2e=not options.fast)
+        rotation = None if options.long else options.rotation
+        plan = stage_plans.plan_full_run(pytest_args, not options.fast, rotation)
     else:
         plan = stage_plans.plan_quick_run(pytest_args, with_e2e=not options.fast)
     return replace(plan, queue=(*plan.queue[:1], *compatibility, *plan.queue[1:]))

@@ -14,9 +14,10 @@ def build_stage(name, code, is_pytest=False):
 
 
 def test_full_run_has_every_test_file_exactly_once():
-    plan = stage_plans.plan_full_run([], with_e2e=True)
-    one_form = plan.before_queue[0]  # the forms of the production network share their files
-    stages = [stage for stage in (one_form, *plan.queue, *plan.background) if stage.is_pytest]
+    plan = stage_plans.plan_full_run([], with_e2e=True, rotation="0")
+    stages = [
+        stage for stage in (*plan.before_queue, *plan.queue, *plan.background) if stage.is_pytest
+    ]
     paths = [ROOT / word for stage in stages for word in stage.command if word.startswith("tests")]
     assert [path for path in paths if not path.exists()] == []
     planned = [file for path in paths for file in (path.rglob("*.py") if path.is_dir() else [path])]
@@ -24,6 +25,17 @@ def test_full_run_has_every_test_file_exactly_once():
     assert sorted(file for file in planned if any(map(file.match, patterns))) == sorted(
         file for pattern in patterns for file in (ROOT / "tests").rglob(pattern)
     )
+
+
+def test_commits_share_the_forms_of_the_production_network_and_long_run_has_all():
+    def list_forms(rotation):
+        plan = stage_plans.plan_full_run([], with_e2e=True, rotation=rotation)
+        names = (stage.name for stage in (*plan.before_queue, *plan.queue))
+        return frozenset(name for name in names if name.endswith(stage_plans.PRODUCTION_FORMS))
+
+    first, second = {list_forms(str(commit)) for commit in range(10)}
+    assert (len(first), len(second), first | second) == (3, 3, list_forms(None))
+    assert {name.partition(", ")[2] for name in first} == set(stage_plans.PRODUCTION_FORMS)
 
 
 @pytest.mark.parametrize(
