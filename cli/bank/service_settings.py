@@ -8,7 +8,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
-from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN
+from tallystick.cli.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN
 from tallystick.cli.bank.ledger_plan import Account
 from tallystick.cli.bank.monitoring_setup import plan_monitoring
 from tallystick.cli.bank.role_keys import RoleKeys
@@ -97,6 +97,7 @@ def _build_gateway_settings(
     return {
         "books": "../books/books.toml",
         "token": f"../tokens/{GATEWAY_TOKEN}.jwt",
+        "hub_token": f"../tokens/{HUB_TOKEN}.jwt",
         "name": context.display_name,
         "bic": settings.bic,
         "listen": settings.gateway_listen or str(HostPort(host, address.port)),

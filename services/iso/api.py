@@ -101,6 +101,8 @@ class GatewayApiDependencies:
     """The gateway's own token. Its subject may use the gateway without the scope `gateway`."""
     status_from_ledger: Callable[[str, str | None], Awaitable[bytes | None]] | None = None
     """Returns the pacs.002 for a UETR that the store lacks, for example after a restore."""
+    refuses_node_tokens: bool = False
+    """Whether tokens with the scope `submit` are refused."""
 
 
 GATEWAY_PARTS: web.AppKey[GatewayApiDependencies] = web.AppKey("hub", GatewayApiDependencies)
@@ -120,7 +122,9 @@ def make_iso_app(
     `forwarded_handler` is the handler for encrypted messages from other banks' gateways.
     """
     access_control = middleware.access_control.with_permission_hook(
-        partial(_grant_implied_scope, middleware.access_control, parts.token_file)
+        _refuse_node_token
+        if parts.refuses_node_tokens
+        else partial(_grant_implied_scope, middleware.access_control, parts.token_file)
     )
     routes = list_routes()
     app = make_application(replace(middleware, access_control=access_control), routes)
@@ -132,6 +136,16 @@ def make_iso_app(
         build_openapi_document(routes, installed_version(), API_DESCRIPTION)
     )
     return app
+
+
+def _refuse_node_token(principal: Principal) -> Principal:
+    if Scope.SUBMIT in principal.scopes:
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "Validators receive tokens with the scope submit, so this gateway refuses them. Use "
+            "the payment hub's token.",
+        )
+    return principal
 
 
 def _grant_implied_scope(

@@ -82,6 +82,10 @@ class IsoConfig:
     """The HOST:PORT that serves `/v1/iso20022`, with the books service's TLS key and certificate.
     If empty, there is no HTTP server.
     """
+    hub_token: Path | None = None
+    """Path of the token that `iso send` uses instead of `token`. If set, the gateway refuses all
+    tokens with the scope submit, because validators receive those and could replay them.
+    """
     answer_s: int = 5
     """Seconds that an HTTP request waits for its payment's outcome."""
     open_after_s: int = 30

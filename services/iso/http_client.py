@@ -115,7 +115,7 @@ def submit_file(config: IsoConfig, file: Path) -> GatewayResponse:
             f"{file} is larger than {BODY_BYTES_MAX >> 20} MB; put it in "
             f"{config.folder / 'in'} instead"
         )
-    client = _connect(config, config.token, config.answer_s)
+    client = _connect(config, config.hub_token or config.token, config.answer_s)
     try:
         status, body = client.request(
             "POST", "/v1/iso20022", content, {"Content-Type": "application/xml"}

@@ -198,9 +198,8 @@ async def _assemble_gateway(
     await intake.begin()
     inbox = Inbox(config.folder / "in", intake, responses, worker.wake)
     components = bank, database, intake, inbox, responses, worker, metrics, registry, outbox, vault
-    api_parts = GatewayApiDependencies(
-        *components, config.answer_s, config.token, inquiries.build_status_report
-    )
+    options = config.answer_s, config.token, inquiries.build_status_report, bool(config.hub_token)
+    api_parts = GatewayApiDependencies(*components, *options)
     handler = _reject_interbank_request if interbank is None else interbank.receiver.handle
     return RunningGateway(
         worker,

@@ -12,6 +12,8 @@ from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
 from localnet.production_bank import LISTED_PERSON, ProductionBank, StaffMember
 from tallystick import BlockingWallet, LocalSigner
+from tallystick.common.address import HostPort
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.services.books.config import load_config as load_books_config
 from tallystick.services.fraud.config import load_config as load_fraud_config
 from tallystick.services.iso.config import load_config as load_gateway_config
@@ -139,3 +141,17 @@ def test_bank_check_finds_no_error(production: ProductionNetwork) -> None:
         assert report["can"] == dict.fromkeys(
             ("send", "receive", "screen", "approve", "restore"), True
         )
+
+
+def test_gateway_refuses_the_tokens_that_validators_receive(production: ProductionNetwork) -> None:
+    bank = production.bank_a
+    context = pinned_tls_context(bank.party.get_endpoint("books")[1])
+    port = HostPort.parse(load_gateway_config(bank.iso_config).listen).port
+
+    def post(token_name: str) -> int:
+        client = HttpsClient("127.0.0.1", port, context, BUSY_S, bank.party.token(token_name))
+        return client.request("POST", "/v1/iso20022", b"<x/>", {"Content-Type": "application/xml"})[
+            0
+        ]
+
+    assert [post(name) for name in (bank.name, "gateway", "payees", "hub")] == [403, 403, 403, 422]
