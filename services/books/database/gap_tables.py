@@ -15,6 +15,7 @@ from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
 
 CARRIED_INDEX: Final = (INDEX_MAX + 1) // 2
 OPENING_ID: Final = b""
+REQUESTS_ACCOUNT: Final = b""
 
 BASE_STATES: Final = Table(
     "base_states",
@@ -36,8 +37,8 @@ GAP_IDS: Final = Table(
     Column("id", LargeBinary, primary_key=True),
     Column("position", Number, primary_key=True, autoincrement=False),
 )
-"""The ids that were used in the stored blocks of a gap, and under `OPENING_ID` the accounts that
-were opened there. Such blocks cannot be indexed, because the state before them is unknown.
+"""The ids that were used in the stored blocks of a gap, which cannot be indexed because the state
+before them is unknown. `OPENING_ID` marks new accounts, and `REQUESTS_ACCOUNT` paid requests.
 """
 
 

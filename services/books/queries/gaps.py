@@ -38,24 +38,25 @@ def load_governance_bases(snapshot: ReadSnapshot) -> list[tuple[Gap, BaseState]]
     return list(zip(snapshot.gaps, map(_decode_governance, rows), strict=True))
 
 
-def find_id_in_gaps(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> LedgerPosition | None:
-    """Return the latest outcome that used an id in the stored blocks of any gap."""
-    ids = GAP_IDS.c
-    query = select(func.max(ids.position)).where(ids.account == account, ids.id == id_)
+def find_id_in_gaps(snapshot: ReadSnapshot, account: bytes, *ids: bytes) -> LedgerPosition | None:
+    """Return the latest outcome that used one of these ids in the stored blocks of any gap."""
+    uses = GAP_IDS.c
+    query = select(func.max(uses.position)).where(uses.account == account, uses.id.in_(ids))
     position = snapshot.connection.scalar(query) if snapshot.gaps else None
     return None if position is None else decode_position(position)
 
 
-def require_unused_id(snapshot: ReadSnapshot, account: bytes, id_: bytes) -> None:
-    """Raise `Refused(NOT_READY)` unless an id that is in no indexed block is in no gap either.
+def require_unused_id(snapshot: ReadSnapshot, account: bytes, *ids: bytes) -> None:
+    """Raise `Refused(NOT_READY)` unless ids that are in no indexed block are in no gap either.
 
     Clients pay if an id is not found, so that needs every block since the account was opened.
     """
-    used_at = find_id_in_gaps(snapshot, account, id_)
+    used_at = find_id_in_gaps(snapshot, account, *ids)
     for gap in snapshot.gaps:
-        if used_at is not None and used_at.height <= gap.last:
-            raise gap.build_error()
-        if not gap.is_accepted and _may_exist_at(snapshot, [account], gap.last_missing):
+        is_used = used_at is not None and used_at.height <= gap.last
+        if is_used or (
+            not gap.is_accepted and _may_exist_at(snapshot, [account], gap.last_missing)
+        ):
             raise gap.build_error()
 
 

@@ -46,6 +46,7 @@ from tallystick.services.books.payments.approvals.queries import (
     get_batch,
 )
 from tallystick.services.books.payments.duplicate_check import find_payment_by_key
+from tallystick.services.books.queries.gaps import require_unused_id
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.core.approval_terms import BATCH_MAX
@@ -228,6 +229,8 @@ def _check_against_history(
                 f"payment {use.place} has used the id {line.id_text!r}. Remove the line, or give "
                 "it a new id if it is a new payment",
             )
+    for ids in batched(line.transaction.id for line in lines):
+        require_unused_id(snapshot, account, *ids)
     if not options.new_payments:
         _refuse_reformatted_ids(snapshot, vault, viewer, lines, now_ms)
     return None

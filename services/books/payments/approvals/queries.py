@@ -33,6 +33,7 @@ from tallystick.services.books.database.view_models import AsOf, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.decoded_transactions import SEIZE
 from tallystick.services.books.payments.duplicate_check import find_payment_by_key
+from tallystick.services.books.queries.gaps import list_blocking_gaps
 from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.person_keys import batched
@@ -247,7 +248,10 @@ def build_views(
         use = uses[account].get(id_)
         text = approval.line.id_text if approval.line else references.get((account, id_), "")
         reference = text if is_free_text_reference(text) and to_payment_id(text) == id_ else ""
-        state = _derive_state(approval, use, snapshot.as_of.time_ms, now_ms)
+        # A transaction that may have been ordered in a gap must not be reported as expired.
+        gaps = list_blocking_gaps(snapshot, account) if approval.is_complete and not use else ()
+        block_ms = gaps[0].begin_ms if gaps else snapshot.as_of.time_ms
+        state = _derive_state(approval, use, block_ms, now_ms)
         place = None if use is None else use.place
         views.append(ApprovalView(approval, state, place, names, snapshot.as_of, reference))
     return views

@@ -12,11 +12,12 @@ from sqlalchemy import and_, select
 
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.books.database.gap_tables import REQUESTS_ACCOUNT
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Line, Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.gaps import require_no_blocking_gap
+from tallystick.services.books.queries.gaps import require_no_blocking_gap, require_unused_id
 from tallystick.services.books.queries.index_ranges import PAYEE, payment_side_index_range
 from tallystick.services.books.queries.index_scan import EXTRA_ROWS_MAX, truncate_page
 from tallystick.services.books.queries.name_lookup import assets_by_number, require_readable_account
@@ -50,6 +51,7 @@ def list_request_payments(
     """
     payee = require_readable_account(snapshot, viewer, account)
     require_no_blocking_gap(snapshot, account)
+    require_unused_id(snapshot, REQUESTS_ACCOUNT, commitment)
     payments = snapshot.tables.payments.c
     conditions = [payments.request == commitment, payments.payee == payee]
     if after is not None:
