@@ -64,8 +64,8 @@ class PaymentBatch:
     """The per-payment limits for the next block, by asset and tier."""
     changed: int
     """Position of the latest ledger change. When it advances, account tiers may have changed."""
-    is_incomplete: bool = False
-    """Whether the books have a gap, whose payments are in no batch."""
+    gap_ends: tuple[int, ...] = ()
+    """The last block of each gap in the books, whose payments are in no batch."""
 
     @property
     def is_caught_up(self) -> bool:
@@ -130,7 +130,7 @@ def fetch_payments_after(
         snapshot.as_of,
         next_block_caps,
         last_change_position,
-        bool(snapshot.gaps),
+        tuple(gap.last for gap in snapshot.gaps),
     )
 
 

@@ -12,16 +12,18 @@ from typing import Any, Final
 
 import msgspec
 from msgspec import Struct
-from sqlalchemy import Connection, delete, func, insert, select
+from sqlalchemy import Connection, delete, func, insert, select, update
 
 from tallystick.common.time_units import HOUR_MS
 from tallystick.services.books.compliance.alerts.store import NewAlert, raise_alerts
+from tallystick.services.books.database.store.case_tables import HEADS
 from tallystick.services.books.database.store.fraud_dispositions import has_fraud_tables
 from tallystick.services.books.database.store.fraud_tables import (
     HEALTH,
     NOTICES,
     SCORED_RANGES,
     Health,
+    lock_scores,
 )
 from tallystick.services.fraud.features import feature_values
 from tallystick.services.fraud.in_flight_store import delete_in_flight
@@ -39,14 +41,12 @@ HOURLY_MAX: Final = 20
 officer no new information.
 """
 _BATCH_SIZE: Final = 500
-_WRITE_LOCK: Final = int.from_bytes(b"fraud")
-"""Serializes the writes of services that have different accounts, and so different leases."""
 _ENCODER: Final = msgspec.msgpack.Encoder()
 
 
 class RecordedScoresLost(Exception):
-    """Raised when the database has lost recorded scores, for example after a restore from backup or
-    a failover.
+    """Raised when the database has lost recorded scores, as after a restore, a failover,
+    or the filling of a gap in the books.
     """
 
 
@@ -192,8 +192,8 @@ def write_results(
         RecordedScoresLost: Earlier results are missing from the database. Continuing would leave
             those payments permanently without alerts.
     """
+    lock_scores(connection)
     if connection.dialect.name == "postgresql":
-        connection.execute(select(func.pg_advisory_xact_lock(_WRITE_LOCK)))
         delete_in_flight(connection, buffer.ordered, now_ms)
     if read_recorded_position(connection) < buffer.written_until:
         raise RecordedScoresLost
@@ -206,6 +206,9 @@ def write_results(
             del batch[position]
         if batch:
             connection.execute(insert(NOTICES), list(batch.values()))
+            # The alerts of a filled gap are behind the position up to which cases were opened.
+            passed = update(HEADS).where(HEADS.c.model_position >= min(batch))
+            connection.execute(passed.values(model_position=min(batch) - 1))
     raise_alerts(connection, buffer.rule_alerts, buffer.vault)
     for scored_range in buffer.scored_ranges.values():
         connection.execute(delete(SCORED_RANGES).where(SCORED_RANGES.c.after == scored_range.after))

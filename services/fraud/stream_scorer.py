@@ -99,6 +99,7 @@ class ScoringStream:
         self._handler = handler
         self._screener = screener
         self._position = scorer.history.position
+        self._gap_ends: tuple[int, ...] = ()
         self._last_write_s = -math.inf
         self._backoff_s = 0.0
 
@@ -190,6 +191,11 @@ class ScoringStream:
         batch = await self._books.run_query(poll_payments, self._position, PAYMENTS_MAX)
         if batch is None:
             return True
+        self.progress.is_history_incomplete = bool(batch.gap_ends)
+        filled_gaps, self._gap_ends = {*self._gap_ends} - {*batch.gap_ends}, batch.gap_ends
+        if filled_gaps:  # If later payments were scored, the books service discards their scores.
+            self._position = self.scorer.history.position
+            return False
         is_caught_up, until = batch.is_caught_up, self._results.until
         if not self.is_recording and batch.payments and batch.payments[-1].position > until:
             recorded = [payment for payment in batch.payments if payment.position <= until]
@@ -210,7 +216,6 @@ class ScoringStream:
         waited_s = max(0.0, time.monotonic() - started_s - cpu_time_s)
         self._backoff_s = BACKOFF_FACTOR * min(cpu_time_s, waited_s)
         self._position = max(self._position, batch.until)
-        self.progress.is_history_incomplete = batch.is_incomplete
         if batch.is_caught_up:
             self.progress.height = batch.as_of.height
         else:

@@ -42,8 +42,10 @@ from tallystick.services.books.database.visibility import (
     AML_REJECTION_REASONS,
     VISIBLE_DETAILS,
     PaymentDetail,
+    Viewer,
     ViewerSide,
 )
+from tallystick.services.books.queries.gaps import stop_before_gap
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
@@ -112,14 +114,18 @@ class EventBatch:
 def read_events_after(
     snapshot: ReadSnapshot, event_filter: EventFilter, after: LedgerPosition, payments_max: int
 ) -> EventBatch:
-    """Return the events of up to `payments_max` payments after position `after`."""
-    check_bank_on_shard(snapshot, event_filter.participant)
+    """Return the events of up to `payments_max` payments after position `after`.
+
+    Raises `Refused(NOT_READY)` if they are in a gap.
+    """
+    bank, latest = event_filter.participant, snapshot.as_of
+    check_bank_on_shard(snapshot, bank)
+    viewer = Viewer("relay", participant=bank, everything=bank is None)
+    snapshot, after = stop_before_gap(snapshot, viewer, after)
     payments = snapshot.tables.payments.c
     newest_position = last_block_position(snapshot.as_of.height)
     if newest_position <= after.position:
-        return EventBatch(
-            (), decode_position(newest_position), snapshot.as_of.time_ms, snapshot.as_of
-        )
+        return EventBatch((), decode_position(newest_position), snapshot.as_of.time_ms, latest)
     limit_position = snapshot.connection.execute(
         select(payments.position)
         .where(payments.position > after.position, payments.position <= newest_position)
@@ -148,7 +154,7 @@ def read_events_after(
     span = PositionSpan(after.position + 1, end_position)
     if pending_events := _read_pending_events(snapshot, event_filter, span, payments_max):
         events = sorted([*events, *pending_events], key=_event_cursor)
-    return EventBatch(events, decode_position(end_position), time_ms, snapshot.as_of)
+    return EventBatch(events, decode_position(end_position), time_ms, latest)
 
 
 def _read_pending_events(

@@ -3,11 +3,13 @@
 import zlib
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from typing import Any
 
 import msgspec
 from sqlalchemy import Connection, delete, func, insert, select, update
 
 from tallystick.network.proofs.outcome_checks import UNAUTHORISED
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep, Status
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import require_present
@@ -19,9 +21,12 @@ from tallystick.services.books.database.gap_tables import (
     BASE_STATES,
     GAP_IDS,
     OPENING_ID,
+    REQUESTS_ACCOUNT,
     Gap,
     load_gaps,
 )
+from tallystick.services.books.database.store.fraud_dispositions import has_fraud_tables
+from tallystick.services.books.database.store.fraud_tables import SCORED_RANGES, lock_scores
 from tallystick.services.books.database.tables import EPOCHS, RECORDS, define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.certified_block import Block, VerifiedRange
@@ -107,16 +112,25 @@ def store_gap_ranges(connection: Connection, gap: Gap, ranges: Sequence[Verified
 
 
 def delete_unused_bases(connection: Connection) -> None:
-    """Delete the base states and ids of the gaps that the current tables no longer have."""
+    """Delete the base states and ids of the gaps that the current tables no longer have, and have
+    the fraud service evaluate the payments from there on again.
+    """
+    if not read_last_base_height(connection):
+        return
     tables = define_generation_tables(_lock_current_generation(connection).number)
     gaps = load_gaps(connection, tables)
     is_unused = BASE_STATES.c.height.not_in([gap.last for gap in gaps])
-    if connection.execute(delete(BASE_STATES).where(is_unused)).rowcount:
+    deletion = delete(BASE_STATES).where(is_unused).returning(BASE_STATES.c.stored_from)
+    if first_heights := connection.scalars(deletion).all():
         spans = [
             (last_block_position(gap.first - 1), last_block_position(gap.last)) for gap in gaps
         ]
         outside_gaps = [~GAP_IDS.c.position.between(*span) for span in spans]
         connection.execute(delete(GAP_IDS).where(*outside_gaps))
+        if has_fraud_tables(connection):
+            lock_scores(connection)
+            is_later = SCORED_RANGES.c.until > last_block_position(min(first_heights) - 1)
+            connection.execute(delete(SCORED_RANGES).where(is_later))
 
 
 def read_last_base_height(connection: Connection) -> int:
@@ -130,10 +144,14 @@ def _lock_current_generation(connection: Connection) -> GenerationState:
 
 def _iter_id_rows(block: Block) -> Iterator[tuple[bytes, bytes, int]]:
     ended = [(None, outcome) for outcome in decode_deferred_outcomes(block)]
+    transaction: Any
     for transaction, outcome in (*decode_with_outcomes(block), *ended):
         position = LedgerPosition(outcome.height, outcome.index).position
         if outcome.reason not in _ID_UNUSED_REASONS:
             yield outcome.account, outcome.id, position
+        request = b"" if transaction is None else get_payment_reference(transaction)
+        if request and outcome.status != Status.REJECTED:
+            yield REQUESTS_ACCOUNT, request, position
         if outcome.opened:
             yield outcome.opened, OPENING_ID, position
         elif (

@@ -111,11 +111,15 @@ class GapFiller:
 
     async def fill_gaps(self, grace_s: float = rebuild.READER_GRACE_S) -> None:
         """Store the missing blocks that the source has, and index each gap that is filled."""
-        if any(gap.stored_from <= gap.first for gap in await self.store_missing_blocks()):
-            log.info("a gap is filled; rebuilding the tables")
-            genesis = self._books.genesis
-            await rebuild.rebuild_tables(self._database, genesis, lambda *_: None, grace_s)
-            await self._database.write(base_store.delete_unused_bases)
+        await self._database.write(base_store.delete_unused_bases)  # left by a crash or a command
+        try:
+            if any(gap.stored_from <= gap.first for gap in await self.store_missing_blocks()):
+                log.info("a gap is filled; rebuilding the tables")
+                genesis = self._books.genesis
+                await rebuild.rebuild_tables(self._database, genesis, lambda *_: None, grace_s)
+                await self._database.write(base_store.delete_unused_bases)
+        except (OperationalError, Refused) as error:  # the alert is due all the same
+            log.warning("filling gaps failed and will be retried", why=str(error))
         await self._update_alerts()
 
     async def store_missing_blocks(self) -> Sequence[Gap]:

@@ -7,7 +7,18 @@ customer's name or text.
 from typing import Final
 
 from msgspec import Struct
-from sqlalchemy import Boolean, Column, Index, LargeBinary, SmallInteger, String, Table
+from sqlalchemy import (
+    Boolean,
+    Column,
+    Connection,
+    Index,
+    LargeBinary,
+    SmallInteger,
+    String,
+    Table,
+    func,
+    select,
+)
 
 from tallystick.services.books.database.store.tables import STORE_METADATA
 from tallystick.services.books.database.tables import Number
@@ -153,3 +164,9 @@ IN_FLIGHT: Final = Table(
     Column("payment", LargeBinary, nullable=False),
 )
 """The encoded payments that were assessed, and are not yet within `SCORED_RANGES`."""
+
+
+def lock_scores(connection: Connection) -> None:
+    """Serialize the writers of `SCORED_RANGES`, which may have different leases."""
+    if connection.dialect.name == "postgresql":
+        connection.execute(select(func.pg_advisory_xact_lock(int.from_bytes(b"fraud"))))
