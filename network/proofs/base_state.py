@@ -142,7 +142,7 @@ class BaseStateBuilder:
             self._accounts[account_id] = account
             return
         if account.serial == 0:  # only a root account's keys are public
-            self._accounts[account_id] = msgspec.structs.replace(account, balances=())
+            self._accounts[account_id] = msgspec.structs.replace(account, tier=0, balances=())
         serial_end = account.serial - account.serial % ANNOUNCED_SERIALS + ANNOUNCED_SERIALS
         self._serial_ends[account.bank] = max(serial_end, self._serial_ends.get(account.bank, 0))
 

@@ -142,7 +142,7 @@ class _BaseWriter:
                 row = number, id_, account.bank, account.serial, account.tier, self._position
                 (batch.opened if id_ in old_tiers else batch.accounts)[id_] = row
                 batch.addresses[id_] = get_preferred_address(id_, account.keys)
-            elif old_tier != account.tier:
+            elif old_tier != account.tier and account.bank not in self._state.serial_ends:
                 insert_rows(connection, self._tables.tiers, [(number, self._position, old_tier)])
                 connection.execute(update(table).filter_by(number=number).values(tier=account.tier))
         write_accounts(connection, self._tables, batch)
