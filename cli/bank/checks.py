@@ -70,6 +70,7 @@ from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.interbank.bank_file import read_bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.services.iso.payment.payment_lookup import describe_gap
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.http import describe_connection_error
@@ -179,9 +180,19 @@ class BankChecks:
             async with open_gateway_admin(self._gateway) as admin:
                 own_finding = await self._check_own_gateway(admin)
                 peer_findings = await self._check_other_gateways(admin)
-            return [((RECEIVE,), own_finding), *(((SEND,), entry) for entry in peer_findings)]
+                results: list[Result] = [
+                    ((RECEIVE,), own_finding),
+                    *await self._check_history(admin),
+                ]
+            return [*results, *(((SEND,), entry) for entry in peer_findings)]
 
         return asyncio.run(check())
+
+    async def _check_history(self, admin: GatewayAdmin) -> list[Result]:
+        bank = LocalGateway(self._gateway.card, self._gateway.card_keys).card.bank
+        gap = await admin.books.run_query_on_any_schema(describe_gap, bank)
+        remedy = f"tallystick books fill-gaps --config {quote(str(self._folder.books_config))}"
+        return [((SEND, RECEIVE), error_finding("history", gap, remedy))] if gap else []
 
     async def _check_own_gateway(self, admin: GatewayAdmin) -> Finding:
         descriptor = LocalGateway(self._gateway.card, self._gateway.card_keys).card

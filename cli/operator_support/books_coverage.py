@@ -6,6 +6,7 @@ import structlog
 
 from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.node.config import NodeConfig
+from tallystick.server.auth.identity_providers import load_issuers
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 
@@ -25,6 +26,12 @@ def describe_banks_without_books(settings: NodeConfig) -> str:
         owners = {entry.owner_bank for entry in network.books}
         covered = owners | {bank for shard in network.book_shards for bank in shard.banks}
         names = [bank.name for bank in list_known_banks(network.genesis) if bank.id not in covered]
+        issuers = load_issuers(settings.issuers) if settings.issuers else ()
+        if own := {item.name for item in issuers if item.keys and not item.powers.participant}:
+            # A founded party's file lists only its own books. Any other bank with a node or a
+            # feed has its own too.
+            guests = {item.name for item in issuers if not item.powers.is_fallback}
+            names = [name for name in names if name in (own if network.confidential else guests)]
         if 0 in owners or not names:  # books without an owner serve every bank
             return ""
         subject = f"network.json lists no books service for {', '.join(names)}"

@@ -506,6 +506,7 @@ def test_launch_lists_books_only_if_they_run(configured_root: Path) -> None:
         require_success(configure(configured_root, "alpha", "--no-books"))
         assert json.loads(path.read_bytes())["books"] == []
     settings = load_config(configured_root / "alpha" / "node" / "node.toml")
-    assert ", alpha, " in describe_banks_without_books(settings)
+    assert "service for alpha, central. " in describe_banks_without_books(settings)
     require_success(configure(configured_root, "alpha", "--books"))
     assert json.loads(path.read_bytes()) == listed
+    assert "service for central. " in describe_banks_without_books(settings)  # it has no node
