@@ -128,19 +128,20 @@ async def test_books_service_finds_ids_pruned_by_nodes(cluster: FakeCluster) -> 
     assert isinstance(await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-8"), Settled)
 
 
-async def test_nothing_is_sent_if_id_history_is_unreachable(cluster: FakeCluster) -> None:
+@pytest.mark.parametrize("cause", ["pruned", "denies"])
+async def test_nothing_is_sent_if_id_history_is_unreachable(cluster: FakeCluster, cause) -> None:
     wallet, books = await make_wallet_with_books(cluster)
     await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     for node in cluster.nodes[:4]:
-        node.pruned = True
+        setattr(node, cause, True)
     await books.stop()
     with pytest.raises(Unreachable, match="Nothing was sent: could not check whether this id"):
         await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     assert len(cluster.submitted) == 1
-    wallet.used_ids.has_own_history = True  # like a gateway
-    assert await wallet.used_ids.outcome_ever(wallet.account, bytes(32), 60) == NoOutcome(
-        Word.LEDGER
-    )
+    if cause == "pruned":
+        wallet.used_ids.has_own_history = True  # like a gateway
+        outcome = await wallet.used_ids.outcome_ever(wallet.account, bytes(32), 60)
+        assert outcome == NoOutcome(Word.LEDGER)
 
 
 async def test_payment_relies_on_ledger_id_reservation_without_books_service(

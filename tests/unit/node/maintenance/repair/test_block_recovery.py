@@ -398,6 +398,22 @@ def test_join_starts_after_archive_despite_pruned_peers(tmp_path: Path) -> None:
     assert_history_complete(cluster, rows, archive)
 
 
+@pytest.mark.parametrize("is_revived", [False, True])
+def test_revived_node_without_archive_gets_the_transactions_that_its_books_need(
+    tmp_path: Path, cluster: ReplicaNetwork, is_revived: bool
+) -> None:
+    operation = join(
+        tmp_path,
+        cluster.genesis,
+        FakeSnapshotSources(cluster),
+        check_vote=cluster.keys.verify,
+        complete_since_ms=1 if is_revived else None,
+    )
+    assert asyncio.run(operation) is not None
+    store = MemoryStore(read_rows(tmp_path))
+    assert (first_complete_height(store) == first_stored_height(store)) == is_revived
+
+
 def test_join_succeeds_despite_gap_after_archive(tmp_path: Path) -> None:
     cluster = build_populated_cluster(SHORT_VALIDITY)
     cluster.advance_time(430_000)

@@ -1,37 +1,67 @@
 """Books that start from a base state, or cross a gap, agree with books that have every block."""
 
+import json
 import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from datetime import datetime
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
+import msgspec
 import pytest
 from sqlalchemy import select
 
-from tallystick.network.proofs.base_state import HEIGHT_KEY
+from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
+from tallystick.network.proofs.base_state import HEIGHT_KEY, BaseStateBuilder
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.receipts import OUTCOME, Status
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.node.maintenance.replay.block_export import export_blocks
 from tallystick.node.maintenance.replay.history import History
+from tallystick.services.books.api.events import StreamSubscription, read_subscribed_events
 from tallystick.services.books.app.pages import PAGES
 from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.index.projection.decoded_transactions import decode_with_outcomes
 from tallystick.services.books.index.rebuild import rebuild_tables
-from tallystick.services.books.queries.gaps import stop_before_gap
+from tallystick.services.books.payments.approvals.batches import (
+    FileOptions,
+    NewLine,
+    _check_against_history,
+)
+from tallystick.services.books.payments.approvals.queries import ApprovalState, build_views
+from tallystick.services.books.payments.requests.queries import list_request_payments
 from tallystick.services.books.sync.exported_blocks import ExportedBlocks
 from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.fraud.payment_source import fetch_payments_after
+from tallystick.services.fraud.score_recorder import (
+    RecordedScoresLost,
+    ResultBuffer,
+    read_recorded_position,
+)
+from tallystick.services.fraud.scorer import PaymentScorer
+from tallystick.services.fraud.stream_scorer import ScoringStream
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_lookup import describe_gap, find_outcome_for_used_id
+from tallystick.services.iso.reports.account_reports import Reporter
+from tallystick.services.iso.reports.notifications import Notifier
+from tallystick.services.relay.event_reader import EventFilter, read_events_after
+from tallystick.wallet.submission.used_ids import NoOutcome, Word
 from tests.books.base_states import PrunedNetwork, record_scenario
 from tests.books.ledgers import ALDER
 from tests.books.page_client import PageClient, PagesHarness
+from tests.unit.services.iso.statements import WRITER, ZONE, fetch_pages
 
 UNUSED_ID = bytes(range(32))
+BANK = Viewer("test", participant=ALDER)
 UNKNOWN = {"incomplete", "time_ms"}
 CARRIED_POSITION = re.compile(r"\d+-52\d{4}")
 FORMS = pytest.mark.parametrize("bank", [None, ALDER], ids=["blocks", "feed"])
@@ -59,14 +89,20 @@ def start_books(
 async def index_first_blocks(network: PrunedNetwork, last: int) -> None:
     selector, database = NodeSelector(network.nodes), network.books.database
     history = NodeHistory(network.books.genesis, selector, network._create_feed(selector))
+    await history.source.prepare(database)
     ranges = await history.fetch_ranges(1, last, ())
     blocks = [block for block_range in ranges for block in block_range.blocks][:last]
     await database.write(BlockWriter().write, blocks)
     await database.write(store_ranges, ranges)
+    await database.write(history.source.store_supplementary_data, ranges)
 
 
 @pytest.fixture(autouse=True)
 def short_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
+    shorten_ranges(monkeypatch)
+
+
+def shorten_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tallystick.node.core.sync.block_ranges.RANGE_BLOCKS_MAX", 4)
     monkeypatch.setattr("tallystick.node.core.sync.feed_builder.PAGE_BLOCKS", 4)
 
@@ -120,7 +156,15 @@ def find_differences(own: Any, other: Any, path: str = "") -> Iterator[str]:
 
 
 @FORMS
-@pytest.mark.parametrize(("event", "before"), [("captured", 0), ("frozen", 8)])
+@pytest.mark.parametrize(
+    ("event", "before"),
+    [
+        ("captured", 0),
+        ("frozen", 8),
+        pytest.param("ca", 8, marks=pytest.mark.rotating(one_in=8)),
+        pytest.param("late", 8, marks=pytest.mark.rotating(one_in=8)),
+    ],
+)
 def test_books_agree_after_a_base_state(complete, tmp_path, bank, before, event) -> None:
     height = get_height(event) - (event != "frozen")
     with start_books(tmp_path, height, bank, before) as (books, _):
@@ -240,14 +284,144 @@ def test_id_is_unused_only_if_no_gap_can_hide_it(tmp_path: Path, bank: int | Non
         assert not query(books, describe_gap, ALDER)
 
 
-def test_readers_do_not_pass_a_gap(tmp_path: Path) -> None:
-    with start_books(tmp_path, get_height("seized"), None, 8) as (books, _):
-        alice = record_scenario()[0].alice
-        path = f"/v1/accounts/{alice.account.hex()}"
-        statement = books.get(f"{path}/statement?period=2026&asset=USD", books.bank(alice))
-        assert (statement.status, b"incomplete" in statement.body) == (503, True), statement.body
-        assert books.get(f"{path}/history", books.bank(alice)).document["incomplete"]
-        assert query(books, fetch_payments_after, 0, 10).is_incomplete
-        viewer, end = Viewer("test", participant=ALDER), LedgerPosition(8, INDEX_MAX)
+@pytest.fixture(scope="module")
+def gapped(tmp_path_factory: pytest.TempPathFactory) -> Iterator[PagesHarness]:
+    """Books that lack the blocks from 9 to the seizure. Tests must not change them."""
+    with pytest.MonkeyPatch.context() as patch:
+        shorten_ranges(patch)
+        with start_books(tmp_path_factory.mktemp("gap"), get_height("seized"), None, 8) as started:
+            patch.undo()
+            yield started[0]
+
+
+def test_statements_history_and_pages_report_a_gap(gapped: PagesHarness) -> None:
+    alice = record_scenario()[0].alice
+    path = f"/v1/accounts/{alice.account.hex()}"
+    statement = gapped.get(f"{path}/statement?period=2026&asset=USD", gapped.bank(alice))
+    assert (statement.status, b"incomplete" in statement.body) == (503, True), statement.body
+    assert gapped.get(f"{path}/history", gapped.bank(alice)).document["incomplete"]
+    officer = PageClient(gapped).sign_in(gapped.token("read:own compliance", ALDER))
+    assert "Incomplete: history, totals and monitoring" in officer.open("/cases").text
+    end_ms = query(gapped, lambda snapshot: snapshot.gaps[0].end_ms)
+    day = datetime.fromtimestamp(end_ms / 1000, ZONE).date()
+    with pytest.raises(Refused, match="incomplete"):
+        fetch_pages(gapped, alice, day, INTRADAY_REPORT)
+    request = {"jsonrpc": "2.0", "id": 1, "method": "eth_getLogs", "params": [{"fromBlock": "0x0"}]}
+    handler = RpcHandler(gapped.books, gapped.parts.block_watcher, "0")
+    assert b"incomplete" in gapped.run(handler.handle_message(BANK, json.dumps(request).encode()))
+
+
+def read_webhook_page(snapshot: Any, after: LedgerPosition) -> LedgerPosition:
+    return read_subscribed_events(snapshot, StreamSubscription(BANK, None, False), after, 100).next
+
+
+def read_relay_batch(snapshot: Any, after: LedgerPosition) -> LedgerPosition:
+    batch = read_events_after(snapshot, EventFilter(ALDER, True), after, 1_000)
+    assert not batch.is_caught_up
+    return batch.until
+
+
+def read_notifications(snapshot: Any, after: LedgerPosition) -> LedgerPosition:
+    notifier = Notifier(Reporter(None, ALDER, WRITER, ZONE), None)
+    return notifier._build_next_batch(snapshot, after)[1]
+
+
+@pytest.mark.parametrize("read", [read_webhook_page, read_relay_batch, read_notifications])
+def test_event_readers_wait_before_a_gap(gapped: PagesHarness, read: Any) -> None:
+    end = query(gapped, read, LedgerPosition(0, 0))
+    assert end == LedgerPosition(8, INDEX_MAX)
+    with pytest.raises(Refused, match="incomplete"):
+        query(gapped, read, end)
+
+
+def test_gateway_reports_pending_for_an_id_that_a_gap_may_hide(gapped: PagesHarness) -> None:
+    wallet = Mock(**{"used_ids.outcome_ever": AsyncMock(return_value=NoOutcome(Word.LEDGER))})
+    check = DuplicateCheck(wallet, gapped.books)
+    earlier = gapped.run(check._look_up_id(record_scenario()[0].alice.account, UNUSED_ID))
+    assert (earlier.is_unknown, earlier.verdict.status) == (True, "PDNG")
+
+
+def test_payment_file_is_not_prepared_if_a_gap_may_hide_its_ids(gapped: PagesHarness) -> None:
+    lines = [NewLine(Mock(account=record_scenario()[0].alice.account, id=UNUSED_ID), 1, "a")]
+    options = FileOptions("payroll.csv", again=True, new_payments=True)
+    with pytest.raises(Refused, match="incomplete"):
+        query(gapped, _check_against_history, BANK, lines, options, gapped.clock.now_ms())
+
+
+def test_approval_that_may_have_been_paid_in_a_gap_is_not_expired(gapped: PagesHarness) -> None:
+    alice, gap = record_scenario()[0].alice, query(gapped, lambda snapshot: snapshot.gaps[0])
+    transaction = Mock(account=alice.account, id=UNUSED_ID, valid_until_ms=gap.end_ms)
+    steps = [Mock(author="")]
+    approval = Mock(transaction=transaction, steps=steps, ending="", message=None, line=None)
+    (view,) = query(gapped, build_views, [approval], gapped.clock.now_ms())
+    assert view.state is ApprovalState.APPROVED
+
+
+def test_request_that_was_paid_before_the_books_started_is_not_unpaid(tmp_path: Path) -> None:
+    ledger = record_scenario()[0].fake_ledger
+    payment = next(
+        transaction
+        for block in ledger.blocks[1:]
+        for transaction, outcome in decode_with_outcomes(block)
+        if outcome.status == Status.SETTLED and get_payment_reference(transaction)
+    )
+    with start_books(tmp_path, ledger.ledger.height) as (books, network):
+        filler = network.create_filler()
+        network.restore_archives(5)
+        books.run(filler.accept_gaps(books.run(filler.store_missing_blocks()), "test"))
+        account = record_scenario()[0].alice.account
+        assert not query(books, list_request_payments, BANK, account, UNUSED_ID, None)[0].lines
         with pytest.raises(Refused, match="incomplete"):
-            query(books, stop_before_gap, viewer, end)
+            query(books, list_request_payments, BANK, account, get_payment_reference(payment), None)
+
+
+def test_gap_raises_an_alert_while_its_source_fails(tmp_path: Path) -> None:
+    with start_books(tmp_path, get_height("seized"), None, 8) as (books, network):
+        source = Mock(blocks=AsyncMock(side_effect=OperationalError("damaged")))
+        books.run(network.create_filler([source]).fill_gaps(0))
+        alerts = books.get("/v1/status", books.supervisor).document["alarms"]
+        assert any("books are incomplete" in str(alert) for alert in alerts)
+
+
+def test_fraud_service_evaluates_the_payments_of_a_filled_gap(complete, tmp_path, url) -> None:
+    async def run_stream(books: Books) -> ScoringStream:
+        results = ResultBuffer(await books.database.read(read_recorded_position), 0)
+        stream = ScoringStream(books, PaymentScorer(), results)
+        assert await stream.process_next_batch()
+        await stream.write_results()
+        return stream
+
+    with start_books(tmp_path, get_height("seized"), None, 8, url) as (books, network):
+        stream = books.run(run_stream(books.books))
+        assert stream.progress.is_history_incomplete
+        network.restore_archives(1)
+        books.run(network.create_filler().fill_gaps(0))
+        with pytest.raises(RecordedScoresLost):  # which restarts the stream
+            books.run(stream.write_results())
+        progress = books.run(run_stream(books.books)).progress
+        assert not progress.is_history_incomplete
+        assert progress.payments == len(query(books, fetch_payments_after, 0, 1_000).payments)
+
+
+def test_shard_crosses_and_fills_a_gap(complete, tmp_path: Path) -> None:
+    height = get_height("captured") - 1
+    with EmptyBooks(tmp_path, record_scenario()[0].fake_ledger, banks=(str(ALDER),)) as books:
+        network, alice = PrunedNetwork(books.books, height), record_scenario()[0].alice
+        books.run(network.follow())
+        lookup = f"/v1/receipts/{alice.account.hex()}/{UNUSED_ID.hex()}"
+        assert books.get(lookup, books.bank(alice)).status == 503
+        views = [read_views(harness, ALDER, height) for harness in (books, complete[None])]
+        assert not list(find_differences(*views))
+        network.restore_archives(1)
+        books.run(network.create_filler().fill_gaps(0))
+        assert read_views(books, ALDER, 0) == read_views(complete[None], ALDER, 0)
+
+
+def test_bank_learns_only_the_keys_of_other_banks_root_accounts() -> None:
+    builder, scenario = BaseStateBuilder(ALDER), record_scenario()[0]
+    for key, value, _ in record_scenario()[1][scenario.fake_ledger.ledger.height]:
+        if key.startswith(ACCOUNT_KEY_PREFIX):
+            fields = msgspec.msgpack.decode(value)
+            builder.add(key, msgspec.msgpack.encode([*fields[:3], 2, *fields[4:]]))  # tier 2
+    foreign = [account for account in builder.build().accounts.values() if account.bank != ALDER]
+    assert {(account.serial, account.tier, account.balances) for account in foreign} == {(0, 0, ())}
