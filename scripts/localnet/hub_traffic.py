@@ -30,7 +30,8 @@ MIX: Final = (*("payment",) * 5, "once", "once", "pain.001", "return", "recall",
 AMOUNT_MINOR_MAX: Final = 500
 """Keeps hours of traffic within the gateways' daily signing limits."""
 CUSTOMERS: Final = 25
-REQUESTS_MAX: Final = 256
+REQUESTS_MAX: Final = 32
+"""Open requests above which the steady traffic pauses."""
 AUDIT_INTERVAL_S: Final = 2.0
 
 _PAYMENTS: Final = """
@@ -55,7 +56,7 @@ class HubTraffic:
         self._customers = {bic: self._generate_customers(bic) for bic in self.hubs}
         self._payments: dict[str, Order] = {}
         self._returned: set[str] = set()
-        self._pool = ThreadPoolExecutor(REQUESTS_MAX)
+        self._pool = ThreadPoolExecutor(4 * REQUESTS_MAX)
         self._tasks: list[Future[None]] = []
 
     def start(self, per_s: float, mix: Sequence[str] = MIX) -> None:
@@ -133,6 +134,8 @@ class HubTraffic:
                     return
                 count = rng.randint(2, 5) if kind == "pain.001" else 1
                 orders = [self._generate_order(payer, rng, kind) for _ in range(count)]
+                if sum(not task.done() for task in [*self._tasks]) > REQUESTS_MAX:
+                    continue
                 if kind == "early recall":
                     self._spawn(partial(self._recall, orders[0], True, rng.uniform(0.0, 0.3)))
                 self._spawn(partial(self._submit, orders, kind == "pain.001", kind != "once"))
@@ -198,8 +201,10 @@ def run_hubs(
     folder: Path, seed: int, is_confidential: bool, validity_s: int
 ) -> Iterator[HubTraffic]:
     """Run a production network with a redundant bank, and yield its hubs, which are not started."""
+    # With `keep`, each process has its own session. Linux shares the CPU between sessions, so the
+    # nodes, the relays and the hubs would otherwise get one share together on a busy machine.
     network = ProductionNetwork(
-        Consortium(folder), is_confidential, validity_s=validity_s, is_redundant=True
+        Consortium(folder, keep=True), is_confidential, validity_s=validity_s, is_redundant=True
     )
     with ExitStack() as stack:
         stack.callback(network.stop)
