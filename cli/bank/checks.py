@@ -7,6 +7,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from shlex import quote
 from typing import Final
@@ -190,7 +191,7 @@ class BankChecks:
 
     async def _check_history(self, admin: GatewayAdmin) -> list[Result]:
         bank = LocalGateway(self._gateway.card, self._gateway.card_keys).card.bank
-        gap = await admin.books.run_query_on_any_schema(describe_gap, bank)
+        gap = await admin.books.run_query_on_any_schema(partial(describe_gap, bank=bank))
         remedy = f"tallystick books fill-gaps --config {quote(str(self._folder.books_config))}"
         return [((SEND, RECEIVE), error_finding("history", gap, remedy))] if gap else []
 

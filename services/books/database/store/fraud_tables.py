@@ -7,18 +7,7 @@ customer's name or text.
 from typing import Final
 
 from msgspec import Struct
-from sqlalchemy import (
-    Boolean,
-    Column,
-    Connection,
-    Index,
-    LargeBinary,
-    SmallInteger,
-    String,
-    Table,
-    func,
-    select,
-)
+from sqlalchemy import Boolean, Column, Connection, Index, LargeBinary, SmallInteger, String, Table
 
 from tallystick.services.books.database.store.tables import STORE_METADATA
 from tallystick.services.books.database.tables import Number
@@ -169,4 +158,4 @@ IN_FLIGHT: Final = Table(
 def lock_scores(connection: Connection) -> None:
     """Serialize the writers of `SCORED_RANGES`, which may have different leases."""
     if connection.dialect.name == "postgresql":
-        connection.execute(select(func.pg_advisory_xact_lock(int.from_bytes(b"fraud"))))
+        connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock({int.from_bytes(b'fraud')})")

@@ -13,6 +13,7 @@ import msgspec
 import pytest
 from sqlalchemy import select
 
+from tallystick.cli.bank import checks
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
 from tallystick.network.proofs.base_state import HEIGHT_KEY, BaseStateBuilder
 from tallystick.network.proofs.payment_refs import get_payment_reference
@@ -425,3 +426,10 @@ def test_bank_learns_only_the_keys_of_other_banks_root_accounts() -> None:
             builder.add(key, msgspec.msgpack.encode([*fields[:3], 2, *fields[4:]]))  # tier 2
     foreign = [account for account in builder.build().accounts.values() if account.bank != ALDER]
     assert {(account.serial, account.tier, account.balances) for account in foreign} == {(0, 0, ())}
+
+
+def test_bank_check_reports_a_gap(complete, gapped: PagesHarness, monkeypatch) -> None:
+    monkeypatch.setattr(checks, "LocalGateway", lambda *_: Mock(card=Mock(bank=ALDER)))
+    assert not gapped.run(checks.BankChecks._check_history(Mock(), complete[None]))
+    ((_, finding),) = gapped.run(checks.BankChecks._check_history(Mock(), gapped))
+    assert (finding.severity.name, "fill-gaps" in finding.remedy) == ("ERROR", True)
