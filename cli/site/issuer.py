@@ -23,7 +23,7 @@ from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.network.wire.errors import OperationalError
 from tallystick.server.auth.key_rotation import apply_rotations
 from tallystick.wallet.tabular.text_encoding import decode_secret
-from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
+from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent, Timeouts
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.tls import Credentials
 
@@ -108,7 +108,8 @@ def _update_trusted_keys(folder: Path, key: IssuerSigningKey) -> None:
 
 async def _probe_nodes(network: NetworkFile, token: str) -> dict[str, int]:
     """Show a token to every node, and return each one's HTTP status, or 0 for no response."""
-    endpoints = Endpoints(list_servers(network), Credentials(token.strip()))
+    timeouts = Timeouts(connect_s=_PROBE_TIMEOUT_S)
+    endpoints = Endpoints(list_servers(network), Credentials(token.strip()), timeouts)
 
     async def probe(node: Endpoint) -> tuple[str, int]:
         try:
