@@ -34,7 +34,13 @@ BARE_NAMES = (
     "cli",
     "common",
 )
-FORKING_TESTS = ("tests/e2e/", "tests/lifecycle/", "tests/production/", "tests/chaos/")
+FORKING_TESTS = (
+    "tests/e2e/",
+    "tests/lifecycle/",
+    "tests/production/",
+    "tests/chaos/",
+    "tests/operations/",
+)
 DEFAULT_PROCESSORS = tuple(structlog.get_config()["processors"])
 
 settings.register_profile(

@@ -19,6 +19,7 @@ import sys
 import threading
 import time
 from importlib import import_module
+from itertools import chain
 from typing import Any, NamedTuple
 
 PRELOADED_MODULES = (
@@ -31,8 +32,13 @@ PRELOADED_MODULES = (
 """None of these starts a thread. Commands are left out, so that their lazy loading is tested."""
 RUNTIME_VARIABLES = ("TALLYSTICK_", "PYTEST_", "SOFTHSM2_")
 """Prefixes of environment variables that no import reads."""
+PRIVATE_FOLDERS = "TALLYSTICK_TEST_PRIVATE_FOLDERS"
+"""An environment variable with a JSON list of each party's folders. A process belongs to the party
+whose folder it starts in or names, and the other parties' folders look empty to it. Requires root.
+"""
 REQUEST_BYTES_MAX = 1 << 16
 _PR_SET_CHILD_SUBREAPER = 36
+_CLONE_NEWNS, _MS_RDONLY, _MS_REC, _MS_PRIVATE = 0x20000, 1, 1 << 14, 1 << 18
 _fork_exec = subprocess._fork_exec
 
 
@@ -173,6 +179,21 @@ def serve(requests: socket.socket) -> tuple[bytes, list[int]]:
     return request, fds
 
 
+def hide_other_parties(parties: list[list[str]], paths: list[str]) -> None:
+    """Enter a mount namespace in which only the first party that owns one of `paths` has files."""
+    owners = (
+        folders
+        for path in paths
+        for folders in parties
+        if any(f"{path}/".startswith(f"{folder}/") for folder in folders)
+    )
+    own_folders, libc = next(owners, []), ctypes.CDLL(None)
+    assert libc.unshare(_CLONE_NEWNS) == 0
+    assert libc.mount(None, b"/", None, _MS_REC | _MS_PRIVATE, None) == 0
+    for folder in filter(os.path.isdir, {*chain(*parties)} - {*own_folders}):
+        assert libc.mount(b"tmpfs", os.fsencode(folder), b"tmpfs", _MS_RDONLY, None) == 0
+
+
 def run_request(request: bytes, fds: list[int]) -> None:
     """Become the requested process, report its id, and run its module."""
     (module, *arguments), cwd, environment, new_session = json.loads(request)
@@ -187,6 +208,8 @@ def run_request(request: bytes, fds: list[int]) -> None:
     os.write(reply, b"%d" % os.getpid())
     for fd in fds:
         os.close(fd)
+    if parties := os.environ.pop(PRIVATE_FOLDERS, ""):
+        hide_other_parties(json.loads(parties), [cwd, *arguments])
     sys.argv[1:] = arguments
     runpy.run_module(module, run_name="__main__", alter_sys=True)
 

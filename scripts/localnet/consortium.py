@@ -183,9 +183,9 @@ class Consortium:
         )
         run_concurrently(founders, launch)
 
-    def admit(self, name: str) -> Party:
-        """Admit a bank, and start its node, which follows the ledger without voting."""
-        peers, node_id = list(self.parties.values()), len(self.parties)
+    def admit(self, name: str, *describe_options: str) -> Party:
+        """Admit a bank or an operator, and start its node, which follows without voting."""
+        peers, node_id = list(self.node_owners.values()), len(self.parties)
         party = self._add_party(name)
         self.bank_ids[name] = max(self.bank_ids.values()) + 1
         descriptor = f"../exchange/{name}.descriptor.json"
@@ -193,15 +193,29 @@ class Consortium:
         # The founders' invitation lacks the nodes of banks that were admitted since.
         invitation = f"../exchange/{name}.invitation.json"
         peers[0].run("node", "invite", "--config", "node/node.toml", "--out", invitation)
-        self._describe(party, invitation, *ids, "--out", descriptor)
+        self._describe(party, invitation, *ids, "--out", descriptor, *describe_options)
         self.govern("bank", "admit", descriptor, "--yes")
 
         def add_peer(peer: Party) -> None:
             peer.run("node", "add-peer", descriptor, "--config", "node/node.toml")
 
         run_concurrently(peers, add_peer)
-        party.start(name)
+        party.start(name, *["--join"] * (peers[0].fetch_status()["first"] > 1))
         party.run("network", "launch", "--folder", ".", "--no-start", "--start-only")
+        return party
+
+    def admit_to_feed(self, name: str) -> Party:
+        """Admit a bank to a confidential network, and let every operator host it."""
+        operators = list(self.node_owners.values())
+        shutil.copy(operators[0].folder / "operators.json", self.folder / "exchange")
+        party = self._add_party(name)
+        self.bank_ids[name] = max(self.bank_ids.values()) + 1
+        descriptor, bank = f"../exchange/{name}.descriptor.json", f"--bank-id={self.bank_ids[name]}"
+        self._describe(party, "../exchange/operators.json", bank, "--out", descriptor)
+        self.govern("bank", "admit", descriptor, "--yes")
+        command = "node", "host-bank", descriptor, bank, "--config", "node/node.toml"
+        run_concurrently(operators, lambda operator: operator.run(*command))
+        party.run("network", "launch", "--folder", ".", with_root_keys=True)
         return party
 
     def make_validator(self, party: Party) -> None:
