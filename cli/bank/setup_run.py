@@ -36,12 +36,15 @@ from tallystick.wallet.core import approvals
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.endpoints import Timeouts
 
 LEVEL_MIN: Final = 7
 """The first protocol level with signing limits and delegated roles."""
 ROUNDS_MAX: Final = 4
 """How often the ledger is planned again because another party opened an account in between."""
 POLL_INTERVAL_S: Final = 1.0
+_TIMEOUTS: Final = Timeouts(connect_s=10.0, answer_s=10.0)
+"""Longer than a payment's, because one slow response would end the whole run."""
 _LOOPBACK: Final = re.compile(r"//(127\.|localhost:|\[::1\])")
 _LEVEL_7_WARNING: Final = (
     "At protocol level 7, the gateway cannot cancel a queued payment alone, one root key can weaken "
@@ -86,7 +89,8 @@ async def open_setup(
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise OperationalError(f"another `bank setup` is running in {folder.path}") from None
-        async with Wallet(folder.path, token=party.read_token(party.name)) as wallet:
+        token = party.read_token(party.name)
+        async with Wallet(folder.path, token=token, timeouts=_TIMEOUTS) as wallet:
             wallet.own_account = wallet.terms.root_account(bank)
             context = SetupContext(file, party, bank, wallet, read_state(folder.state_file))
             roles = await _check_network(context)
