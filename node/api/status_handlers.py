@@ -60,9 +60,8 @@ def list_not_ready_reasons(dependencies: ApiDependencies) -> tuple[str, ...]:
         required_count = members.quorum if is_validator else 1
         up_count = required_count - missing_count
         reasons.append(f"{up_count} of {len(members)} members are up, {required_count} are needed")
-    divergence = None if dependencies.audit is None else dependencies.audit().divergence
-    if divergence is not None:
-        reasons.append(f"divergence: {divergence}")
+    if dependencies.audit is not None and dependencies.audit().divergence is not None:
+        reasons.append(f"divergence: {_HIDDEN_HALT}")
     return tuple(reasons)
 
 

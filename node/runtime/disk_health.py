@@ -88,7 +88,10 @@ class DiskHealth:
 
     def check(self) -> None:
         """Check the folder once, and log when a disk problem starts or ends."""
-        self._folder_problem = self._find_folder_problem()
+        problem, detail = self._find_folder_problem()
+        if problem is not None and problem != self._folder_problem:
+            _log.warning(problem, folder=str(self._folder), why=detail)
+        self._folder_problem = problem
         problems = self.list_problems()
         if bool(problems) != bool(self._reported):
             if problems:
@@ -97,17 +100,18 @@ class DiskHealth:
                 _log.info("the disk is well again")
         self._reported = problems
 
-    def _find_folder_problem(self) -> str | None:
+    def _find_folder_problem(self) -> tuple[str | None, str]:
+        """Return a fixed cause for the public `/readyz`, if any, and a detail for the log."""
         try:
             stats = os.statvfs(self._folder)
         except OSError as error:
-            return f"the data folder {self._folder} cannot be read: {error.strerror}"
+            return "the data folder cannot be read", str(error.strerror)
         self.free_bytes = stats.f_bavail * stats.f_frsize
         if not os.access(self._folder, os.W_OK | os.X_OK):
-            return f"the data folder {self._folder} is not writable by this node's user"
+            return "the data folder is not writable by this node's user", "access denied"
         if self.free_bytes < FREE_BYTES_MIN:
-            return f"the disk of {self._folder} is full: {self.free_bytes // 1024} kB free"
-        return None
+            return "the disk of the data folder is full", f"{self.free_bytes // 1024} kB free"
+        return None, ""
 
     # Status
 

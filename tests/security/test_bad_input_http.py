@@ -612,7 +612,9 @@ def test_diverged_observer_is_not_ready(tmp_path: Path) -> None:
         harness.audit.divergence = "height 7: another state root"
         reply = harness.edge.call("GET", "/readyz")
         assert reply.status == 503
-        assert reply.document["missing"] == ["divergence: height 7: another state root"]
+        assert reply.document["missing"] == [
+            "divergence: its operator can find the reason in the node's log"
+        ]
         status = harness.edge.call(
             "GET", "/v1/status", token=harness.issuer.token("read:all")
         ).document

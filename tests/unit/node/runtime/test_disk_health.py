@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from structlog.testing import capture_logs
 
 from tallystick.node.runtime.crash_report import (
     RESERVE_BYTES,
@@ -71,9 +72,10 @@ def test_stuck_write_is_reported_until_it_ends(tmp_path: Path) -> None:
 def test_missing_folder_is_reported_until_it_returns(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     health = DiskHealth(folder)
-    health.check()
-    (problem,) = health.list_problems()
-    assert problem == f"the data folder {folder} cannot be read: No such file or directory"
+    with capture_logs() as logs:
+        health.check()
+    assert health.list_problems() == ("the data folder cannot be read",)
+    assert (logs[0]["folder"], logs[0]["why"]) == (str(folder), "No such file or directory")
     folder.mkdir()
     health.check()
     assert health.list_problems() == ()
@@ -86,7 +88,7 @@ def test_unwritable_folder_is_reported(tmp_path: Path) -> None:
     with enforce_file_permissions():
         health.check()
     tmp_path.chmod(0o700)
-    assert "is not writable" in health.list_problems()[0]
+    assert health.list_problems() == ("the data folder is not writable by this node's user",)
 
 
 # -- halt diagnosis on a full disk --
