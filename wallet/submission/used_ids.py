@@ -112,7 +112,7 @@ class UsedIds:
     ) -> None:
         self.has_own_history = False
         """Whether the caller looks up `Word.LEDGER` results in its own books database. It then
-        gets that result while the books service is unreachable.
+        gets that result, or `Archived` for a used id, while the books service is unreachable.
         """
         self._books_down_until_s = -math.inf
         self._endpoints = endpoints
@@ -236,8 +236,7 @@ class UsedIds:
         """Look up a payment id in the books service, because the nodes have pruned old blocks.
         Raise `Archived` if validators report that the id was used but no receipt is available.
         """
-        skips_books = time.monotonic() < self._books_down_until_s and not lookup.used_message
-        if skips_books or not self._books.known:
+        if time.monotonic() < self._books_down_until_s or not self._books.known:
             if lookup.used_message:
                 raise Archived(lookup.used_message)
             if not lookup.has_quorum:  # The unresponsive nodes may have the full history.
@@ -245,25 +244,24 @@ class UsedIds:
             return NoOutcome(Word.LEDGER)
         if not lookup.used_message:
             self._pruned_until_s = time.monotonic() + SKIP_NODES_S
-        outcome = await self._look_up_in_books(account, id_, bool(lookup.used_message))
+        outcome = await self._look_up_in_books(account, id_)
         if isinstance(outcome, NoOutcome) and lookup.has_pruned_use_quorum:
             raise Archived(lookup.used_message)
         return outcome
 
     async def _look_up_in_books(
-        self, account: AccountId, id_: PaymentId, is_used: bool = False
+        self, account: AccountId, id_: PaymentId
     ) -> ReceiptOutcome | NoOutcome:
-        may_skip = self.has_own_history and not is_used
         try:
             min_height = await self._fetch_recent_height()
-            async with asyncio.timeout(OWN_HISTORY_AFTER_S if may_skip else None):
+            async with asyncio.timeout(OWN_HISTORY_AFTER_S if self.has_own_history else None):
                 outcome = await self._books.outcome(account, id_, min_height)
         except Archived:
             raise
         except Denied:
             return NoOutcome(Word.LEDGER)
         except (WalletError, TimeoutError) as error:
-            if may_skip and isinstance(error, Unreachable | TimeoutError):
+            if self.has_own_history and isinstance(error, Unreachable | TimeoutError):
                 self._books_down_until_s = time.monotonic() + SKIP_NODES_S
                 self._pruned_until_s = -math.inf
             cause = error.message if isinstance(error, WalletError) else "it timed out"

@@ -41,7 +41,7 @@ from tallystick.services.iso.payment.payment_lookup import find_outcome_for_used
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import get_marker_note
 from tallystick.wallet.core.outcomes import Expired, Interim, ReceiptOutcome, Rejected, Settled
-from tallystick.wallet.errors import Unreachable, WalletError
+from tallystick.wallet.errors import Archived, Unreachable, WalletError
 from tallystick.wallet.submission.used_ids import NoOutcome
 from tallystick.wallet.submission.used_ids_bulk import find_possibly_used
 
@@ -169,14 +169,19 @@ class DuplicateCheck:
             outcome = await self._wallet.used_ids.outcome_ever(
                 account, PaymentId(payment_id), LOOKUP_TIMEOUT_S
             )
+        except Archived as error:  # The id was used, so a lagging database proves nothing.
+            return await self._look_up_in_database(account, payment_id) or error
         except WalletError as error:
             return error
         if not isinstance(outcome, NoOutcome):
             earlier = to_earlier_transaction(outcome, self._wallet.now_ms())
             decline = None if earlier.note else await self._wallet.explain_decline(outcome)
             return replace(earlier, verdict=bank_decline_status(decline)) if decline else earlier
-        if outcome.ever:
-            return None
+        return None if outcome.ever else await self._look_up_in_database(account, payment_id)
+
+    async def _look_up_in_database(
+        self, account: AccountId, payment_id: bytes
+    ) -> EarlierTransaction | None:
         try:
             return await self._books.run_query(self._find_in_books, account, payment_id)
         except Refused as error:

@@ -4,12 +4,15 @@ signs.
 
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
@@ -142,6 +145,26 @@ async def test_nothing_is_sent_if_id_history_is_unreachable(cluster: FakeCluster
         wallet.used_ids.has_own_history = True  # like a gateway
         outcome = await wallet.used_ids.outcome_ever(wallet.account, bytes(32), 60)
         assert outcome == NoOutcome(Word.LEDGER)
+
+
+async def test_gateway_finds_pruned_payment_in_its_database_while_books_service_is_down(
+    cluster: FakeCluster,
+) -> None:
+    async def run_query(*_: object) -> EarlierTransaction | None:
+        return indexed
+
+    wallet, books = await make_wallet_with_books(cluster)
+    id_ = (await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")).reference.id
+    for node in cluster.nodes[:4]:
+        node.pruned, node.pruned_at = True, 1
+    await books.stop()
+    check = DuplicateCheck(wallet, SimpleNamespace(run_query=run_query))
+    with pytest.raises(Archived):
+        await wallet.used_ids.outcome_ever(wallet.account, id_, 20)
+    indexed = None
+    assert (await check.find_earlier_transactions([id_]))[id_].is_unknown
+    indexed = EarlierTransaction(Verdict("ACSC"))
+    assert await check.find_earlier_transactions([id_]) == {id_: indexed}
 
 
 async def test_payment_relies_on_ledger_id_reservation_without_books_service(
