@@ -4,13 +4,14 @@ Whatever races or crashes, it gets one final status, and money moves only if tha
 """
 
 import asyncio
+import re
 import shutil
 import uuid
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import cache
-from itertools import count
+from itertools import count, product
 from pathlib import Path
 
 import pytest
@@ -42,8 +43,10 @@ from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.history.approval_messages import summarize_message
+from tests.books.postgres import server
 from tests.e2e.gateway import (
     GatewayDriver,
     build_customer_file,
@@ -52,6 +55,8 @@ from tests.e2e.gateway import (
     run_gateway,
 )
 from tests.e2e.gateway_crashes import CrashingGatewayRun, Killed, back_up_store, restore_store
+
+__all__ = ["server"]
 
 RECALL, STATUS_REQUEST = "camt.056.001.08", "pacs.028.001.03"
 TREASURER = LocalSigner(bytes([31]) * 32)
@@ -282,6 +287,76 @@ async def test_ending_races_with_the_last_signature(net, gateway_dir, monkeypatc
         assert winner == "either" or (final_status == "ACSC") == (winner == "signature")
         assert (await treasurer.state(view) == "settled") == (final_status == "ACSC")
         assert (len(await treasurer.read_events()) == 1) == (final_status == "ACSC")
+
+
+@contextmanager
+def freeze_before(step: str, hub: GatewayDriver) -> Iterator[tuple[asyncio.Event, asyncio.Event]]:
+    """Stop an instance before it stores or submits a payment. Yield `frozen` and `resume`."""
+    frozen, resume = asyncio.Event(), asyncio.Event()
+    write, submit = hub.database.write_durably, Wallet.submit_many
+
+    async def wait_at(name):
+        if name == step:
+            frozen.set()
+            await resume.wait()
+
+    async def write_late(work, *arguments):
+        await wait_at(work.__name__)
+        return await write(work, *arguments)
+
+    async def submit_late(wallet, transactions, **options):
+        if transactions and wallet is hub.gateway.monitor.wallet:
+            await wait_at("submit_many")
+        return await submit(wallet, transactions, **options)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(hub.database, "write_durably", write_late)
+        patch.setattr(Wallet, "submit_many", submit_late)
+        yield frozen, resume
+
+
+async def race_instances(payer: Treasurer, other: Treasurer, end, step: str) -> None:
+    """One instance pays after the last signature, while the other ends the payment."""
+
+    async def attempt(action, treasurer):
+        with suppress(Refused):
+            return await action(treasurer, view, uetr, None)
+        return await treasurer.hub.process_messages()
+
+    uetr, balance = str(uuid.uuid4()), await fetch_payee_balance(payer.net)
+    view = await send_large(payer, uetr)
+    with freeze_before(step, payer.hub) as (frozen, resume):
+        paying = asyncio.create_task(attempt(approve, payer))
+        if step:
+            await asyncio.wait_for(frozen.wait(), 120)
+        statuses = await attempt(end, other)
+        resume.set()
+        statuses += await paying
+    for treasurer in (other, payer):
+        statuses += await treasurer.hub.process_messages()
+    final_status = check_single_outcome(statuses, await fetch_payee_balance(payer.net) - balance)
+    assert statuses.count(final_status) == 1, (end, step, statuses)
+    assert await other.state(view) == ("settled" if final_status == "ACSC" else "declined")
+    if (end, step) == (recall, "store_signed"):
+        assert sorted(statuses) == ["CNCL", "RJCT DS02"]
+
+
+async def test_two_instances_race_the_last_signature_with_a_decline_or_recall(
+    net, gateway_dir, server, tmp_path
+):
+    """The drivers ignore claims, as an instance does that resumes after its claim has expired."""
+    books = gateway_dir / "books.toml"
+    settings = re.sub(r"(?m)^(database|people_keys) .*\n", "", books.read_text())
+    urls = f'database = "{server.create_database()}"\npeople_keys = "{server.create_database()}"\n'
+    books.write_text(urls + settings)
+    await LocalGateway(LocalNetwork(net.folder), passes=False).initialize_store(books)
+    async with (
+        run_waiting_gateway(gateway_dir) as first,
+        run_gateway(gateway_dir, request_approval=True, folder=tmp_path / "second") as second,
+    ):
+        second.out_folder = tmp_path / "second" / "out"
+        for end, step in product((recall, decline, approve), ("store_signed", "submit_many", "")):
+            await race_instances(Treasurer(net, first), Treasurer(net, second), end, step)
 
 
 @pytest.mark.parametrize("end", [recall, expire])
