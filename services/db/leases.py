@@ -17,9 +17,9 @@ from typing import Final, TypeVar
 import structlog
 from sqlalchemy import (
     BigInteger,
-    Boolean,
     Column,
     Connection,
+    Integer,
     MetaData,
     String,
     Table,
@@ -54,11 +54,11 @@ LEASES: Final = Table(
     Column("name", String(128), primary_key=True),
     Column("holder", String(32), nullable=False),
     Column("expires_ms", BigInteger, nullable=False),
-    Column("is_impaired", Boolean, nullable=False),
+    Column("impairment", Integer, nullable=False),
 )
 
 _INSERT: Final = text(
-    "INSERT INTO service_leases VALUES (:name, :holder, :expires_ms, :is_impaired) "
+    "INSERT INTO service_leases VALUES (:name, :holder, :expires_ms, :impairment) "
     "ON CONFLICT DO NOTHING"
 )
 _CLOCK_QUERY: Final = text("SELECT CAST(extract(epoch FROM clock_timestamp()) * 1000 AS bigint)")
@@ -91,7 +91,8 @@ class Lease:
     SQLite serves one instance. A new process therefore takes the lease at once, and keeps it until
     another process takes it, however long a renewal waits for the single writer.
 
-    A holder that `is_impaired` keeps working, but any standby that is not impaired takes over.
+    `measure_impairment` returns 0 or False for a healthy process. An impaired holder keeps working,
+    but any standby with a lower value takes over.
     """
 
     def __init__(
@@ -99,9 +100,10 @@ class Lease:
         database: Database,
         name: str,
         duration_s: float = 3.0,
-        is_impaired: Callable[[], bool] = bool,
+        measure_impairment: Callable[[], int] = int,
     ) -> None:
-        self._is_impaired = is_impaired
+        self._measure_impairment = measure_impairment
+        self._impairment_as_holder = 0
         self._yields_until_s = -math.inf
         self._database = database
         self._name = name
@@ -150,12 +152,13 @@ class Lease:
     async def try_acquire(self) -> bool:
         """Take or renew the lease, and return `is_held`. A database failure changes nothing."""
         started_s = time.monotonic()
-        is_impaired = self._is_impaired()
+        impairment = int(self._measure_impairment())
         if self.is_held:
-            self._yields_until_s = started_s + YIELD_S if is_impaired else -math.inf
-        is_impaired |= started_s < self._yields_until_s
+            self._impairment_as_holder, self._yields_until_s = impairment, started_s + YIELD_S
+        if started_s < self._yields_until_s:
+            impairment = max(impairment, self._impairment_as_holder)
         try:
-            duration_s = await self._database.write(self._claim, is_impaired)
+            duration_s = await self._database.write(self._claim, impairment)
             self._held_until_s = started_s + duration_s if duration_s else -math.inf
             self._is_first_attempt = self.is_failing = False
         except OperationalError as error:
@@ -173,18 +176,18 @@ class Lease:
                 async with asyncio.timeout(self._duration_s):
                     await self._database.write(lambda connection: connection.execute(statement))
 
-    def _claim(self, connection: Connection, is_impaired: bool = False) -> float:
+    def _claim(self, connection: Connection, impairment: int = 0) -> float:
         """Return for how many seconds the lease is now held: 0 if another process has it."""
         is_sqlite = connection.dialect.name == "sqlite"
         if self._is_first_attempt:
             create_lease_table(connection)
         now_ms = read_clock_ms(connection)
-        values = {"expires_ms": now_ms + int(self._duration_s * 1000), "is_impaired": is_impaired}
+        values = {"expires_ms": now_ms + int(self._duration_s * 1000), "impairment": impairment}
         if not connection.execute(update(LEASES).where(self._is_ours).values(values)).rowcount:
             expired = select(LEASES.c.name).where(LEASES.c.name == self._name)
             if not (is_sqlite and self._is_first_attempt):
                 is_over = LEASES.c.expires_ms <= now_ms
-                expired = expired.where(is_over if is_impaired else is_over | LEASES.c.is_impaired)
+                expired = expired.where(is_over | (LEASES.c.impairment > impairment))
             expired = expired.with_for_update(skip_locked=True)
             connection.execute(delete(LEASES).where(LEASES.c.name.in_(expired)))
             row = {"name": self._name, "holder": self._holder, **values}

@@ -2,12 +2,16 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from typing import Final
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from tallystick.services.books.database.store.fraud_tables import Health
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
+
+UNABLE_TO_ASSESS: Final = 1_000_000
+"""The impairment of an instance without any validator, or without its signer, lists or rules."""
 
 
 @dataclass(slots=True, eq=False)
@@ -39,18 +43,21 @@ class FraudServiceStatus(Collector):
     is_connecting: bool = False
     """Whether the service is going to connect to the validators, but has not begun."""
     validators: dict[str, bool | None] = field(default_factory=dict)
-    """Whether each validator serves payments to this service. None during the first attempt."""
+    """Whether each validator serves this service, in file order. None during the first attempt."""
     is_standby: bool = False
     term: int = 0
     """The database's time, in Unix ms, at which this instance last became the active one."""
     lacks_lists: bool = False
     """Whether the ledger wants the bank's payments screened, but the bank has no list."""
 
-    def is_impaired(self) -> bool:
-        """Return whether the instance lacks something that a standby may have."""
-        is_cut_off = set(self.validators.values()) == {False}
-        has_list_error = "loading lists" in self.screening.errors
-        return is_cut_off or has_list_error or bool(self.key_problem or self.rule_errors)
+    def measure_impairment(self) -> int:
+        """Return how many validators the bank's wallets try before one that this instance reaches,
+        or `UNABLE_TO_ASSESS`. The instance with the lowest value gets the lease.
+        """
+        if "loading lists" in self.screening.errors or self.key_problem or self.rule_errors:
+            return UNABLE_TO_ASSESS
+        states = enumerate(self.validators.values() or [None])
+        return next((rank for rank, state in states if state is not False), UNABLE_TO_ASSESS)
 
     @property
     def connected_validator_count(self) -> int:

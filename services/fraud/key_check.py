@@ -53,7 +53,9 @@ class KeyCheck:
         except (OperationalError, Refused):  # the scoring stream reports an unavailable database
             return
         if problem and problem != self.status.key_problem:
-            log.error("cannot sign assessments", why=signer_error or problem)
+            log.error(
+                "cannot sign assessments", account=self.account.hex(), why=signer_error or problem
+            )
         self.status.key_problem = problem
 
     def _find_account_problem(self, snapshot: ReadSnapshot, key: bytes) -> str:
@@ -70,12 +72,12 @@ class KeyCheck:
         addresses = set(snapshot.connection.scalars(query))
         if not addresses:
             return (
-                f"account {self.account.hex()} requires several signatures, but the fraud service "
+                "`account` requires several signatures, but the fraud service "
                 "has one key: give its role to an account with a threshold of 1"
             )
         if derive_address(key) not in addresses:
             return (
-                f"the key in `keystore` is not a key of account {self.account.hex()}: configure "
+                "the key in `keystore` is not a key of `account`: configure "
                 "the current key and restart the service"
             )
         return ""

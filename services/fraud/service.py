@@ -152,6 +152,7 @@ async def _resume_service(
     files = SharedFiles(config, database)
     await files.refresh()
     monitor = start_monitor(config, books.genesis, await books.load_banks(), files.open)
+    await database.read(monitor.check_no_rules_lost)
     handler = attester = None
     access = ValidatorAccess(config, books.genesis)
     if signer is not None:
@@ -197,7 +198,9 @@ async def _plan_instance_jobs(
     handler: ScoreRequestHandler | None,
 ) -> list[Job]:
     """Load the lists. Return the jobs that follow them, and that compete for the lease."""
-    lease = Lease(database, f"fraud {config.account}", is_impaired=stream.progress.is_impaired)
+    lease = Lease(
+        database, f"fraud {config.account}", measure_impairment=stream.progress.measure_impairment
+    )
     account = bytes.fromhex(config.account)
     active_jobs: list[Job] = []
     jobs: list[Job] = [partial(run_when_active, lease, database, stream, active_jobs)]

@@ -98,7 +98,7 @@ async def _serve(
         try:
             if config.standby:
                 name = f"relay {config.topic}"[:128]
-                lease = Lease(database, name, is_impaired=progress.lacks_kafka)
+                lease = Lease(database, name, measure_impairment=progress.lacks_kafka)
                 await run_with_standbys(relay, lease, once)
             else:
                 await relay.run(once)

@@ -138,7 +138,7 @@ async def follow(
         return selector.is_cut_off()  # the current term's selector
 
     # Each format has its own lease, so that a new release rebuilds while the old one still indexes.
-    lease = Lease(database, f"follower {FORMAT}", is_impaired=is_cut_off)
+    lease = Lease(database, f"follower {FORMAT}", measure_impairment=is_cut_off)
 
     async def index() -> None:
         nonlocal selector

@@ -11,6 +11,7 @@ from typing import Final
 
 import structlog
 from msgspec.structs import replace
+from sqlalchemy import Connection, select
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.time_units import HOUR_MS
@@ -23,6 +24,7 @@ from tallystick.services.books.compliance.alerts.store import (
     AlertSource,
     NewAlert,
 )
+from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.model_approval import FileOpener, open_local_file
@@ -77,6 +79,19 @@ class RuleMonitor:
                 if self.errors.get(store.bank) != str(error):
                     log.error("cannot load monitoring rules", bank=store.bank, why=str(error))
                 self.errors[store.bank] = str(error)
+
+    def check_no_rules_lost(self, connection: Connection) -> None:
+        """Raise `OperationalError` if a bank without active rules has an alert from a rule. No
+        decision removes the last version, so the bank's log was lost.
+        """
+        is_from_rule = ALERTS.c.source == AlertSource.RULE.value, ALERTS.c.title != LIMIT_TITLE
+        for store in self._stores:
+            query = select(ALERTS.c.number).where(ALERTS.c.bank == store.bank, *is_from_rule)
+            if store.bank not in self.active and connection.execute(query.limit(1)).first():
+                raise OperationalError(
+                    f"bank {store.bank}'s monitoring rules have raised alerts, but none is active; "
+                    f"restore {store.folder}, or propose and activate the rules again"
+                )
 
     def should_hold(self, payment: ObservedPayment, in_flight: InFlightPayments) -> bool:
         """Return whether the rules of the payer's bank hold a payment that is not ordered yet.

@@ -60,7 +60,7 @@ async def test_external_signer_signs_each_score_once_outside_event_loop(bank):
 
 
 async def test_key_of_another_account_is_reported(bank):
-    assert "is not a key of account" in await find_problem(bank, LocalSigner.generate())
+    assert "is not a key of `account`:" in await find_problem(bank, LocalSigner.generate())
     assert "account" not in await find_problem(bank, bank.signer)
 
 

@@ -12,14 +12,17 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import Assessment
+from tallystick.services.books.compliance.alerts.store import AlertSource
+from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.database.store.fraud_tables import IN_FLIGHT
 from tallystick.services.db.connections import open_database
 from tallystick.services.db.leases import Lease, LeaseLost
+from tallystick.services.fraud import service
 from tallystick.services.fraud.config import MonitoredBank
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.model_approval import LOG_FILE
 from tallystick.services.fraud.models.model_store import load_model
-from tallystick.services.fraud.monitoring.monitor import start_monitor
+from tallystick.services.fraud.monitoring.monitor import LIMIT_TITLE, start_monitor
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, encode_state
 from tallystick.services.fraud.replay import replay_scores
@@ -148,7 +151,59 @@ async def test_successor_counts_payments_in_flight_and_predecessor_is_fenced(ser
         await database.close()
 
 
-def test_instance_without_validators_signer_or_rules_is_impaired():
-    assert not FraudServiceStatus(validators={"a": False, "b": True}).is_impaired()
-    for fault in ({"validators": {"a": False}}, {"key_problem": "no signer"}, {"rule_errors": 1}):
-        assert FraudServiceStatus(**fault).is_impaired()
+OWN = {"validators": {"own": True, "fallback": False}}
+FALLBACK = {"validators": {"own": False, "fallback": True}}
+
+
+@pytest.mark.parametrize(
+    ("holder", "standby", "is_taken"),
+    [
+        (FALLBACK, OWN, True),
+        (OWN, FALLBACK, False),
+        (FALLBACK, FALLBACK, False),
+        ({"validators": {"own": False, "fallback": False}}, FALLBACK, True),
+        (OWN | {"key_problem": "no signer"}, FALLBACK, True),
+        (OWN | {"rule_errors": 1}, FALLBACK, True),
+    ],
+)
+async def test_less_impaired_standby_takes_the_lease(server, holder, standby, is_taken):
+    database = open_database(server.create_database())
+    try:
+        first, second = (
+            Lease(database, "fraud", 600, FraudServiceStatus(**status).measure_impairment)
+            for status in (holder, standby)
+        )
+        assert await first.try_acquire()
+        assert await second.try_acquire() == is_taken
+        assert await first.try_acquire() != is_taken
+    finally:
+        await database.close()
+
+
+async def test_service_refuses_to_start_without_rules_that_have_raised_alerts(
+    bank, hosts, tmp_path, monkeypatch
+):
+    async def add_alert(title):
+        row = {"key": title.encode(), "bank": ALDER, "source": AlertSource.RULE.value}
+        row |= {"title": title, "raised_ms": 0, "details": b"{}"}
+        await database.write(lambda connection: connection.execute(ALERTS.insert(), row))
+
+    def stop(_):
+        raise InterruptedError("started")
+
+    async def start(host):
+        await service.serve_fraud(
+            replace(host.config, listen="", state=tmp_path / "state"), bank.books, None, stop
+        )
+
+    monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
+    database = bank.books.database
+    await add_alert(LIMIT_TITLE)
+    with pytest.raises(InterruptedError):
+        await start(hosts[0])
+    await add_alert("Large payment")
+    with pytest.raises(OperationalError, match="rules have raised alerts, but none is active"):
+        await start(hosts[0])
+    hosts[1].activate_rules()
+    with pytest.raises(InterruptedError):
+        await start(hosts[1])
