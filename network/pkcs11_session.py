@@ -46,7 +46,7 @@ _TOKEN_ATTRIBUTES: Final[dict[str, Callable[[Any, Any], object]]] = {
 _MAIN_ATTRIBUTES: Final = ("token", "object", "module-path", "pin-source")
 
 _ERROR_EXPLANATIONS: Final = {
-    "NoSuchToken": "the token is not present, or does not match the URI",
+    "NoSuchToken": "the token is not present, or does not match the URI's label, serial or other attributes",
     "TokenNotPresent": "the token is not present",
     "DeviceRemoved": "the token was removed",
     "NoSuchKey": "the token has no such key",

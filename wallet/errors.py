@@ -101,7 +101,7 @@ class SignerUnavailable(WalletError, OperationalError):
     """
 
     code = "SIGNER_UNAVAILABLE"
-    hint = "Check the token or key service, then repeat the call with the same id."
+    hint = "Correct the cause first. If this was a payment, then repeat it with the same id."
 
 
 class WrongNetwork(WalletError):

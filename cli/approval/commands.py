@@ -136,7 +136,8 @@ def merge(
     """Combine the signatures of copies that were signed in parallel. Works offline."""
     wallet = WalletOptions(network).create_wallet(key=False)
     if out.exists() and not any(file.exists() and out.samefile(file) for file in files):
-        raise BadFile(f"{out} already exists", hint="It may contain other signatures.")
+        hint = "It may contain other signatures. Merge it too, or choose another name."
+        raise BadFile(f"{out} already exists", hint=hint)
     path = files[0]
     try:
         if bank_setup.is_setup_file(path):

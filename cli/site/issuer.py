@@ -67,9 +67,10 @@ def rotate_issuer(
         _update_trusted_keys(party.path, key)
         statuses = asyncio.run(_probe_nodes(network, party.read_token(party.name)))
     pending = [name for name, code in statuses.items() if code not in (200, 403)]
+    deadline = f"within {grace_hours} hours" if grace_hours else "now"
     lines = [
         f"The issuer's key is now {key.kid}. Signed again in {tokens_dir}: {', '.join(names)}.",
-        f"Replace every copy of a token outside that folder within {grace_hours} hours.",
+        f"Replace every copy of a token outside that folder {deadline}.",
     ]
     for name in pending:
         problem = "refuses the new tokens" if statuses[name] == 401 else "has not seen the new key"

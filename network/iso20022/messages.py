@@ -320,5 +320,7 @@ def _format_unsupported_error(name: str, definitions: dict[str, Group]) -> str:
     family = name[:8]
     versions = [version for version in definitions if version.startswith(family)]
     if versions:
-        return f"is not a supported version: use {' or '.join(versions)}"
+        newest = max((name for name, base in BASE_VERSIONS.items() if base in versions), default="")
+        later = newest and f", or a later version up to {newest}"
+        return f"is not a supported version: use {' or '.join(versions)}{later}"
     return f"is not a supported message: use one of {', '.join(definitions)}"

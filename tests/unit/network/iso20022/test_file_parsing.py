@@ -230,7 +230,7 @@ def test_malformed_message_is_reported_not_skipped() -> None:
 @pytest.mark.parametrize(
     ("name", "said"),
     [
-        ("pacs.008.001.02", "not a supported version: use pacs.008.001.08"),
+        ("pacs.008.001.02", "use pacs.008.001.08, or a later version up to pacs.008.001.14"),
         ("camt.053.001.08", "not a supported message"),
         ("pacs.003.001.08", "not a supported message"),
     ],
