@@ -433,3 +433,17 @@ def test_bank_check_reports_a_gap(complete, gapped: PagesHarness, monkeypatch) -
     assert not gapped.run(checks.BankChecks._check_history(Mock(), complete[None]))
     ((_, finding),) = gapped.run(checks.BankChecks._check_history(Mock(), gapped))
     assert (finding.severity.name, "fill-gaps" in finding.remedy) == ("ERROR", True)
+
+
+def test_statement_ignores_a_gap_before_the_first_funds(tmp_path: Path) -> None:
+    (scenario, states), height = record_scenario(), get_height("seized")
+    builder = BaseStateBuilder()
+    for key, value, _ in states[height]:
+        builder.add(key, value)
+    accounts = builder.build().accounts
+    with start_books(tmp_path, height, None, 8) as (books, _):
+        for id_, account in accounts.items():
+            token = books.bank(scenario.fake_ledger.get_root_holder(account.bank))
+            statement = books.get(f"/v1/accounts/{id_.hex()}/statement?period=2026", token)
+            assert statement.status == (503 if account.balances else 200), statement.body
+    assert {bool(account.balances) for account in accounts.values()} == {True, False}
