@@ -6,6 +6,7 @@ environment and limits the size of responses.
 
 import asyncio
 import ssl
+import time
 from typing import Final
 
 import aiohttp
@@ -27,6 +28,8 @@ another instance, whereas the connections to a frozen or disconnected one only t
 """
 HEDGE_BYTES_PER_S: Final = 100_000
 """The delays grow with an envelope's size, so that a slow link rarely carries it twice."""
+HEDGE_LATENCY_FACTOR: Final = 4
+"""They also grow with the last response time, so that an overloaded gateway gets no extra work."""
 PROBLEM_LENGTH_MAX: Final = 300
 
 
@@ -40,17 +43,20 @@ class GatewayClient:
     def __init__(self) -> None:
         self._sessions: dict[bool, aiohttp.ClientSession] = {}
         self._contexts: dict[bytes, ssl.SSLContext] = {}
+        self._latencies_s: dict[str, float] = {}
 
     async def post_envelope(self, descriptor: GatewayDescriptor, envelope: bytes) -> bytes:
         """Post an envelope and return the response body, raising `GatewayUnavailable` on any
         failure. The receiver stores a repeated envelope once, and gives the same response.
         """
         tasks: list[asyncio.Task[bytes]] = []
+        latency_s = self._latencies_s.get(descriptor.url, 0.0)
+        scale = max(1 + len(envelope) / HEDGE_BYTES_PER_S, HEDGE_LATENCY_FACTOR * latency_s)
         try:
             for delay_s in (*HEDGE_DELAYS_S, REQUEST_TIMEOUT_S):
                 session = self._get_session(is_hedge=bool(tasks))
                 tasks.append(asyncio.create_task(self._post(session, descriptor, envelope)))
-                timeout_s = delay_s * (1 + len(envelope) / HEDGE_BYTES_PER_S)
+                timeout_s = delay_s * scale
                 running = [task for task in tasks if not task.done()]
                 await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
                 for task in tasks:
@@ -67,6 +73,7 @@ class GatewayClient:
     async def _post(
         self, session: aiohttp.ClientSession, descriptor: GatewayDescriptor, envelope: bytes
     ) -> bytes:
+        started_s = time.monotonic()
         try:
             async with session.post(
                 descriptor.url + PATH,
@@ -77,6 +84,7 @@ class GatewayClient:
             ) as response:
                 body = await read_limited_body(response, bounds.ANSWER_BYTES_MAX)
                 status = response.status
+            self._latencies_s[descriptor.url] = time.monotonic() - started_s
         except (aiohttp.ClientError, OSError, TimeoutError, ssl.SSLError) as error:
             raise GatewayUnavailable(
                 f"cannot reach {descriptor.url}: {describe_connection_error(error)}"
