@@ -36,7 +36,7 @@ AUDIT_INTERVAL_S: Final = 2.0
 
 _PAYMENTS: Final = """
     SELECT id, payer, payee, amount_minor FROM v1_payments
-    WHERE status = 'SETTLED' AND payer IN (?1, ?2) AND payee IN (?1, ?2)
+    WHERE status = 'SETTLED' AND payer IN (?1, ?2) AND payee IN (?1, ?2) AND payer <> payee
 """
 _BALANCE: Final = "SELECT balance_minor FROM v1_balances WHERE asset = 'EUR' AND account = '{}'"
 
