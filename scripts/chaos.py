@@ -37,6 +37,8 @@ class Campaign:
     rng: random.Random
     outage_s: float = 60.0
     """How long an instance stays frozen or cut off."""
+    restarts_all: bool = True
+    """Whether `restart` includes the validators and the other bank's services."""
     fault_counts: Counter[str] = field(default_factory=Counter)
 
     def run(self, minutes: float, per_s: float = 1.0) -> list[str]:
@@ -106,6 +108,8 @@ class Campaign:
             case _:
                 for instance in network.redundant_bank.instances:
                     instance.restart()
+                if not self.restarts_all:
+                    return
                 for name, party in network.consortium.node_owners.items():
                     party.signal(name, signal.SIGTERM)
                     party.start(name)

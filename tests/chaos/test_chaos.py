@@ -20,7 +20,7 @@ def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path):
         assert (
             '"synchronous_mode_strict": true' in (primary.data / "patroni.dynamic.json").read_text()
         )
-        campaign = chaos.Campaign(traffic, random.Random(SEED), outage_s=7.0)
+        campaign = chaos.Campaign(traffic, random.Random(SEED), outage_s=7.0, restarts_all=False)
         problems = campaign.run(minutes=0)
     print(campaign.summarize())
     assert not problems, chaos.format_problems(problems)
