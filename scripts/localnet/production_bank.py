@@ -299,9 +299,9 @@ class ProductionBank:
         self.start()
         self.wait_until_ready(count + 1)
 
-    def wait_until_ready(self, announcements: int = 1) -> None:
+    def wait_until_ready(self, announcements: int = 1, stopped_count: int = 0) -> None:
         """Wait until `bank run` has announced readiness this many times, and until the fraud
-        service reaches every validator that the bank uses.
+        service reaches every validator that the bank uses, except for `stopped_count` of them.
         """
 
         def probe() -> tuple[int, bytes]:
@@ -310,7 +310,7 @@ class ProductionBank:
             time.sleep(0.2)
             code, body = http_get(self.fraud_port, "/readyz")
             connected = json.loads(body).get("validators", {}).get("connected", 0)
-            return code if connected >= len(self.party.members) else 503, body
+            return code if connected + stopped_count >= len(self.party.members) else 503, body
 
         self.party.running[SERVICES].wait_ready(probe, START_S_MAX)
 

@@ -67,7 +67,7 @@ def resend_during_gap(network: OperatedNetwork, outage: Outage) -> None:
     for party in network.consortium.node_owners.values():
         if party.running and party.name != network.joining_name:  # that one does not prune
             wait_until_pruned(party, outage.height)
-    start_services(bank)
+    start_services(bank, int(network.is_confidential))  # it still lists the operator that left
     ((first, last),) = bank.party.status(BOOKS, BUSY_S)["gaps"]
     assert first < outage.height < last
     bank.hub.submit(render_transfer(order))

@@ -41,10 +41,10 @@ def start_node(party: Party) -> None:
     party.wait_ready(party.name)
 
 
-def start_services(bank: ProductionBank) -> None:
+def start_services(bank: ProductionBank, stopped_count: int) -> None:
     (bank.folder / "bank.log").write_text("")
     bank.start()
-    bank.wait_until_ready()
+    bank.wait_until_ready(stopped_count=stopped_count)
 
 
 def approve_addresses(party: Party) -> None:
