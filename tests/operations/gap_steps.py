@@ -96,7 +96,7 @@ def fill_gap(network: OperatedNetwork, outage: Outage) -> None:
         )
         bank.run(*FILL_GAPS, "--export=../exchange/blocks")
     wait_until(lambda: "ACSC" in outage.list_new_statuses(bank), "the resend is pending", BUSY_S)
-    assert bank.party.status(BOOKS, BUSY_S)["gaps"] == []
+    wait_until(lambda: not bank.party.status(BOOKS, BUSY_S)["gaps"], "the gap remains", BUSY_S)
     network.check_payments()
 
 
