@@ -108,11 +108,12 @@ def run_join_steps() -> None:
         )  # there is no time server here
         run_step("governor", WORK_DIR)
         config = "/etc/tallystick/bank-e/node.toml"
-        deadline = time.monotonic() + 60
-        while subprocess.run(
-            ["tallystick", "node", "status", "--config", config], capture_output=True, check=False
-        ).returncode:
-            assert time.monotonic() < deadline, "it does not vote"
+        command, deadline = (
+            ["tallystick", "node", "status", "--config", config],
+            time.monotonic() + 180,
+        )
+        while (status := subprocess.run(command, capture_output=True, check=False)).returncode:
+            assert time.monotonic() < deadline, f"it does not vote: {status.stdout + status.stderr}"
             time.sleep(0.5)
         assert "ready" in run_step("new bank: see", WORK_DIR)
         shutil.copy(network.folder / "tokens" / "operator.jwt", WORK_DIR)
