@@ -55,6 +55,8 @@ def explain_dial_error(error: Exception) -> str:
                 "the peer rejected this node's key; check that the key belongs to a validator or "
                 "is in the peer's list of peers"
             )
+        if error.status == web.HTTPConflict.status_code:
+            return "the peer still has an earlier connection to this node"
         if error.status == web.HTTPGone.status_code:
             return "the peer rejected this node's key because it is no longer in the validator set"
     if isinstance(error, ClientSSLError):

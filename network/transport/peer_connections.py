@@ -396,7 +396,8 @@ class PeerConnections:
             )
             await close_socket(socket, "your key does not match the node that was dialled")
             return False
-        return await self._run_connection(socket, peer.node)
+        is_reverse = not should_dial(self._hello.node, peer.node)
+        return await self._run_connection(socket, peer.node, is_reverse)
 
     async def _connect(self, session: ClientSession, peer: Peer) -> ClientWebSocketResponse[bool]:
         """Open a WebSocket to a peer.
@@ -479,9 +480,12 @@ class PeerConnections:
             self.counters.refused += 1
             self._log_once(node, "peer refused", "its key is no longer in the validator set")
             raise web.HTTPGone(text="this key is no longer in the validator set")
-        if node is None or not self._may_dial_us(node):
+        is_reverse = node is not None and should_dial(self._hello.node, node)
+        if node is None or (is_reverse and not self._peers[node].has_descriptor):
             self.counters.refused += 1
             raise web.HTTPForbidden(text="this key is not allowed to connect to this node")
+        if is_reverse and node in self._connections:
+            raise web.HTTPConflict(text="this node already has a connection to you")
         if self._budgets[node].is_banned(self._clock()):
             raise web.HTTPTooManyRequests(text="too many invalid messages; try again later")
         socket = web.WebSocketResponse(
@@ -491,18 +495,16 @@ class PeerConnections:
             compress=False,
         )
         await socket.prepare(request)
-        await self._run_connection(socket, node)
+        await self._run_connection(socket, node, is_reverse)
         return socket
-
-    def _may_dial_us(self, node: NodeId) -> bool:
-        is_unreached = self._peers[node].has_descriptor and node not in self._connections
-        return is_unreached or not should_dial(self._hello.node, node)
 
     # Running a connection
 
-    async def _run_connection(self, socket: Socket, node: NodeId) -> bool:
-        """Exchange hellos and run the connection until it ends. Return whether it was
-        established.
+    async def _run_connection(self, socket: Socket, node: NodeId, is_reverse: bool) -> bool:
+        """Exchange hellos and run the connection until it ends. Return whether it was established.
+
+        One that the higher id dialled (`is_reverse`) never replaces another. If both nodes dial at
+        once, each could otherwise close the connection that the other has kept.
         """
         try:
             await exchange_hellos(socket, self._hello, node)
@@ -513,6 +515,9 @@ class PeerConnections:
             return False
         if self._sink is None:
             await close_socket(socket, "the node is stopping")
+            return False
+        if is_reverse and node in self._connections:
+            await close_socket(socket, "the nodes are already connected")
             return False
         connection = PeerConnection(socket, node, self._sink, self._budgets[node], self._clock)
         self._replace_connection(node, connection)

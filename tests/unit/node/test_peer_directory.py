@@ -8,7 +8,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
 from tallystick.cli.site import refresh
-from tallystick.network.transport import peer_messages
+from tallystick.network.transport import peer_connections, peer_messages
 from tallystick.network.transport.address_descriptor import (
     DESCRIPTORS,
     AddressDescriptor,
@@ -127,6 +127,30 @@ async def test_spare_connects_once_the_ledger_lists_it_and_retires_the_old_key(s
     await eventually(lambda: descriptor in read_learned_peers(site.cluster.folder).descriptors)
     assert read_learned_peers(site.cluster.folder).retired_keys == site.retired
     assert DESCRIPTORS.decode(site.create().encode_descriptors()) == (descriptor,)
+
+
+async def test_nodes_that_dial_each_other_at_once_keep_the_same_connection(site, monkeypatch):
+    site.offer(site.sign(OLD))
+    other, other_sink = await site.cluster.start(OLD, (1,))
+    exchange_hellos, waiting, release = peer_connections.exchange_hellos, [], asyncio.Event()
+
+    async def exchange_and_wait(*arguments):
+        await exchange_hellos(*arguments)
+        if len(waiting) < 2:
+            waiting.append(arguments)
+            await release.wait()
+
+    monkeypatch.setattr(peer_connections, "exchange_hellos", exchange_and_wait)
+    reverse_dial = asyncio.create_task(other._dial(site.cluster.peers[1]))
+    await eventually(lambda: len(waiting) == 2)
+    site.directory.set_configured_peers([site.cluster.peers[OLD]])
+    await eventually(lambda: site.sink.up and other_sink.up)
+    connections = site.links._connections[OLD], other._connections[1]
+    release.set()
+    async with asyncio.timeout(30):
+        assert not await reverse_dial
+    assert not await other._dial(site.cluster.peers[1])
+    assert (site.links._connections[OLD], other._connections[1]) == connections
 
 
 async def test_anonymous_client_learns_nothing_and_is_limited(site, monkeypatch):
