@@ -171,8 +171,10 @@ def fill_gaps(
 
     The books service may keep running, and indexes the blocks within a minute.
     """
+    from tallystick.server.process.log_setup import configure_logging
     from tallystick.services.books.app import gap_commands
 
+    configure_logging("books", "warning", sys.stderr)  # such as nodes that do not respond
     note = ""
     if reason.strip():
         typer.echo(_GAP_RISK, err=True)
