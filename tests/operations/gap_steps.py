@@ -81,12 +81,14 @@ def resend_during_gap(network: OperatedNetwork, outage: Outage) -> None:
 def fill_gap(network: OperatedNetwork, outage: Outage) -> None:
     bank, governor = network.production.bank_a, network.production.central_bank
     (gap,) = bank.query(*FILL_GAPS, exit_code=1)["gaps"]
-    assert outage.list_new_statuses(bank) == {"PDNG"}
     if network.is_confidential:
+        # The new operator does not prune, so it may have the payment's receipt.
+        assert outage.list_new_statuses(bank) <= {"PDNG", "ACSC"}
         for name in (governor.name, "east"):
             restore_archive(network.consortium.parties[name])
         bank.run(*FILL_GAPS)
     else:
+        assert outage.list_new_statuses(bank) == {"PDNG"}
         wait_until_pruned(governor, gap["last"])
         (key,) = governor.folder.glob("node/**/storage.key")
         governor.run(

@@ -118,6 +118,7 @@ LEDGER_READS = {
     "GET /v1/status": allow(NETWORK | CUSTOMER),
     "GET /v1/epochs": allow(NETWORK | CUSTOMER),
     "GET /v1/descriptors": allow(NETWORK),
+    "GET /v1/base-state": allow(SUPERVISORS, 503),  # these servers have no state database
     **for_routes(
         allow(SUPERVISORS),
         "GET /v1/blocks",
@@ -135,6 +136,7 @@ NODE = {
     "GET /v1/incoming-findings": allow(FOLLOWERS, 400),
     "POST /v1/transactions": allow(SUBMITTERS - OTHER_BANK_CALLERS),
     "GET /v1/feed": allow(INSTITUTIONS, 400),  # the network is not confidential
+    "GET /v1/feed/base-state": allow(INSTITUTIONS, 400),
     "POST /v1/assessments": allow(INSTITUTIONS, 400),  # the request has no key proof
     "POST /v1/accounts/{account}/ids": allow(OWN_BANK | SUPERVISORS),
     **for_routes(

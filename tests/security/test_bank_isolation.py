@@ -47,11 +47,13 @@ NEVER_SUCCEEDS = {
     "node": {
         "GET /metrics",
         "GET /readyz",
+        "GET /v1/base-state",
         "GET /v1/blocks",
         "GET /v1/blocks/{height}",
         "GET /v1/checkpoints/latest",
         "GET /v1/checkpoints/{height}",
         "GET /v1/evidence",
+        "GET /v1/feed/base-state",
         "GET /v1/incoming-findings",
         "GET /v1/operations/backup",
         "GET /v1/why-stalled",
@@ -68,7 +70,6 @@ NEVER_SUCCEEDS = {
         "GET /approvals/{approval}",
         "GET /case-exports/{table}",
         "GET /metrics",
-        "GET /readyz",
         "GET /sign-in/back",
         "GET /sign-in/with/{name}",
         "GET /v1/accounts/{account}/statement/proven",
@@ -239,6 +240,7 @@ def list_values(history: History, troubled: History) -> dict[str, Sequence[objec
         "source": ["rule"],
         "outcome": ["fraud"],
         "action": ["view"],
+        "scope": ["instance"],
     }
 
 
