@@ -109,7 +109,7 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, rotation: str | No
     """Start the longest stages early, and keep the stages with the heaviest load apart.
 
     Unit tests come last, because they are short and keep both cores busy. The commit hash
-    `rotation` selects one form for each production network. Without it, both forms run.
+    `rotation` selects the form of the production networks. Without it, both forms run.
     """
     unit = list(_split_into_stages(list_test_files(["tests"], _NOT_UNIT_TESTS), pytest_args))
     in_order = ("-n", "2", "--dist", "load", "--maxschedchunk", "1")
@@ -119,27 +119,23 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, rotation: str | No
     background: tuple[Stage, ...] = (computing, *_list_static_checks(LOW_PRIORITY))
     if not with_e2e:
         return Plan(tuple(unit), background, SLOTS)
-    production = _list_form_stages(PRODUCTION_TESTS, pytest_args, rotation, 0)
-    operations = _list_form_stages(OPERATIONS_TESTS, pytest_args, rotation, 1)
     queue = (
         build_pytest_stage("services", SERVICES, *pytest_args),
-        *operations[1:],
         *unit[:2],
         build_pytest_stage("end to end, under load", *HEAVY_E2E_TESTS, *pytest_args),
         *_split_into_stages(list_test_files(E2E_TESTS, HEAVY_E2E_TESTS), pytest_args),
-        *_list_form_stages(CHAOS_TESTS, pytest_args, rotation, 1),
         *unit[2:],
+        *_list_form_stages(OPERATIONS_TESTS, pytest_args, rotation),
+        *_list_form_stages(CHAOS_TESTS, pytest_args, rotation),
     )
-    return Plan(queue, background, SLOTS, before_queue=(*production, operations[0]))
+    production = _list_form_stages(PRODUCTION_TESTS, pytest_args, rotation)
+    return Plan(queue, background, SLOTS, before_queue=tuple(production))
 
 
-def _list_form_stages(
-    folder: str, pytest_args: Sequence[str], rotation: str | None, offset: int
-) -> list[Stage]:
-    """Folders with different offsets get different forms, so each run covers both."""
+def _list_form_stages(folder: str, pytest_args: Sequence[str], rotation: str | None) -> list[Stage]:
     forms: Sequence[str] = PRODUCTION_FORMS
     if rotation is not None:
-        forms = [forms[(zlib.crc32(rotation.encode()) + offset) % len(forms)]]
+        forms = [forms[zlib.crc32(rotation.encode()) % len(forms)]]
     return [
         build_pytest_stage(
             f"{folder.removeprefix('tests/')}, {form}",

@@ -37,6 +37,13 @@ LONG_TESTS = {
     "tests/e2e/test_fresh_system.py::test_storage_tests_pass_with_compiled_leveldb": (
         "needs the same two systems"
     ),
+    "tests/operations/test_operations.py::"
+    "test_payments_settle_once_through_routine_work_and_outages": (
+        "founds a production network, and waits twice until it has pruned"
+    ),
+    "tests/chaos/test_chaos.py::test_no_fault_doubles_loses_or_declines_a_payment": (
+        "founds a production network with Patroni, and waits for the recovery from six faults"
+    ),
 }
 """The functions and cases that CI omits, with the reason why each needs more than five minutes."""
 LONG_TESTS_MAX = 10

@@ -35,7 +35,6 @@ def test_commits_share_the_forms_of_the_production_network_and_long_run_has_all(
 
     first, second = {list_forms(str(commit)) for commit in range(10)}
     assert (len(first), len(second), first | second) == (3, 3, list_forms(None))
-    assert {name.partition(", ")[2] for name in first} == set(stage_plans.PRODUCTION_FORMS)
 
 
 @pytest.mark.parametrize(
