@@ -259,7 +259,7 @@ def restore(
     source = restoration.RestoreSource(
         folder, keys, read_erased_key_ids(certificates or ()), keys_only
     )
-    if keys_file := restoration.find_keys_file(manifest, source):
+    if (keys_file := restoration.find_keys_file(manifest, source)) and not (as_json and yes):
         origin = "" if keys else ", which the backup's manifest names. --keys selects another file"
         typer.echo(f"Restoring the keys from {keys_file.resolve()}{origin}.", err=True)
     if not yes and not keys_only:
