@@ -86,7 +86,9 @@ class SharedFiles:
             config.rules / str(bank.bank): (f"rules/{bank.bank}/", bank)
             for bank in config.monitoring
         }
-        self._folders[config.models] = "models/", None
+        # Several banks' services can share a database, each with its own approvers.
+        owner = "".join(f"{bank}/" for bank in sorted(bank.bank for bank in config.monitoring))
+        self._folders[config.models] = f"models/{owner}", None
         self._files: dict[Path, bytes] = {}
 
     def open(self, path: Path) -> BinaryIO:
