@@ -10,7 +10,7 @@ from functools import cache, reduce
 from types import UnionType
 from typing import Annotated, Any, Literal, TypeVar, Union, get_args, get_origin, get_type_hints
 
-from msgspec import Struct, UnsetType
+from msgspec import Struct, UnsetType, structs
 from pydantic import BaseModel, ConfigDict, Field, StringConstraints, create_model
 
 M = TypeVar("M", bound="Model")
@@ -31,13 +31,16 @@ def optional_field() -> Any:
 def derive_model(declaration: type) -> type[Model]:
     """Return the model with the name, docstring and fields of a struct or dataclass.
 
-    A field is required unless it can be `UNSET`.
+    A field is required unless it can be `UNSET`, or the struct omits its default.
     """
     fields: dict[str, Any] = {}
+    omitted = set()
+    if issubclass(declaration, Struct) and declaration.__struct_config__.omit_defaults:
+        omitted = {field.name for field in structs.fields(declaration) if not field.required}
     for name, annotation in get_type_hints(declaration, include_extras=True).items():
         if name.startswith("_"):
             continue
-        is_optional = UnsetType in get_args(annotation)
+        is_optional = name in omitted or UnsetType in get_args(annotation)
         field_type = _convert_type(annotation)
         default = optional_field() if is_optional else ...  # an ellipsis marks a required field
         fields[name] = (field_type, default)
