@@ -188,7 +188,7 @@ class RedundantBank(ProductionBank):
             instance.start()
         self._start_proxy("balancer", routes)
 
-    def wait_until_ready(self, announcements: int = 1) -> None:
+    def wait_until_ready(self, announcements: int = 1, stopped_count: int = 0) -> None:
         for instance in self.instances:
             instance.wait_until_ready()
 
