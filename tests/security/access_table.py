@@ -363,7 +363,10 @@ PAGES = {
 GATEWAY_USERS = {"gateway", "bank", "gateway's subject"}
 ACCESS: Mapping[str, Mapping[str, Row]] = {
     "node": NODE,
-    "observer": COMMON | for_routes(allow(SUPERVISORS), *LEDGER_READS, *CLIENTS) | INCOMING,
+    "observer": COMMON
+    | for_routes(allow(SUPERVISORS), *LEDGER_READS, *CLIENTS)
+    | INCOMING
+    | {"GET /v1/base-state": LEDGER_READS["GET /v1/base-state"]},
     "books": BOOKS_API | PAGES,
     "web3": {
         **for_routes(allow(READERS), "POST /", "POST /{token}"),
