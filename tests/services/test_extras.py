@@ -170,6 +170,10 @@ def pkcs11(installation: Installation, _: RunningNetwork) -> None:
     assert "cannot use the key 'storage' of the token 'bank'" in output
 
 
+def tracing(installation: Installation, _: RunningNetwork) -> None:
+    installation.run_python("import opentelemetry.exporter.otlp.proto.http.trace_exporter")
+
+
 WEB3_PAYMENT = """
 import json, sys, eth_account, tallystick.web3, web3
 folder, token = sys.argv[1:]
@@ -195,7 +199,10 @@ def web3(installation: Installation, _: RunningNetwork) -> None:
 
 SCENARIOS: dict[str, Callable[[Installation, RunningNetwork], None]] = {"": wallet} | {
     each.__name__: each
-    for each in (node, books, events, fraud, charts, iso, parquet, audit, ray, cache, pkcs11, web3)
+    for each in (
+        *(node, books, events, fraud, charts, iso, parquet),
+        *(audit, ray, cache, pkcs11, tracing, web3),
+    )
 }
 
 
