@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, func, select
 
 from tallystick.services.books.compliance.alerts.store import (
     AlertDetails,
@@ -34,6 +34,9 @@ from tallystick.services.personal_data.vault import Vault
 
 DESCRIBED_MAX: Final = 10
 """Maximum number of matches that an alert describes. The hit keeps all of them."""
+
+_RECORDING_LOCK: Final = int.from_bytes(b"hits")
+"""The advisory lock that keeps concurrent writers from each storing a hit for the same party."""
 
 
 class Finding(NamedTuple):
@@ -79,6 +82,8 @@ def record_findings(
     A new hit raises an alert, and so does each payment that involves an uncleared hit. Recording a
     finding again changes nothing.
     """
+    if findings and connection.dialect.name == "postgresql":
+        connection.execute(select(func.pg_advisory_xact_lock(_RECORDING_LOCK)))
     new_hit_count = 0
     for finding in findings:
         uncleared_hits, new_matches = _find_hits_and_new_matches(connection, vault, finding)
