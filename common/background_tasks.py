@@ -8,10 +8,15 @@ error is logged.
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, Final
+from typing import Any, Final, TypeVar
+
+T = TypeVar("T")
 
 FAILED_TASK_KEY: Final = "background_task"
 """The key of the failed task's name in the context passed to the loop's exception handler."""
+
+_CANCELLED_TASKS: Final[set[asyncio.Task[Any]]] = set()
+"""Keeps detached tasks from being garbage collected while they clean up."""
 
 
 def start_background_task(
@@ -31,6 +36,23 @@ async def cancel_and_wait(task: asyncio.Task[Any] | None) -> None:
     if task is not None:
         task.cancel()
         await asyncio.wait([task])
+
+
+async def run_detached(coroutine: Coroutine[object, object, T]) -> T:
+    """Await a coroutine. If the caller is cancelled, cancel it too, but do not wait for its end."""
+    task = asyncio.create_task(coroutine)
+    try:
+        return await asyncio.shield(task)
+    finally:
+        if task.cancel():
+            _CANCELLED_TASKS.add(task)
+            task.add_done_callback(_forget_task)
+
+
+def _forget_task(task: asyncio.Task[Any]) -> None:
+    _CANCELLED_TASKS.discard(task)
+    if not task.cancelled():
+        task.exception()  # otherwise asyncio logs it
 
 
 def _report_failure(task: asyncio.Task[None]) -> None:

@@ -15,6 +15,7 @@ from typing import Final
 import structlog
 from aiohttp import web
 
+from tallystick.common.background_tasks import run_detached
 from tallystick.network.wire.errors import OperationalError, Refused
 
 DATABASE_UNAVAILABLE: Final = "the database is unavailable"
@@ -38,15 +39,12 @@ async def run_check(
     check: Coroutine[object, object, object], cause: str = DATABASE_UNAVAILABLE
 ) -> list[str]:
     """Run a check of a dependency. Return `[cause]` if it fails or times out, otherwise `[]`."""
-    task = asyncio.create_task(check)
     try:
         async with asyncio.timeout(CHECK_TIMEOUT_S):
-            await asyncio.shield(task)  # cancelling a query waits for the server, which may be down
+            await run_detached(check)
     except (OperationalError, Refused, TimeoutError) as error:
         log.warning("not ready", cause=cause, why=str(error) or "timeout")
         return [cause]
-    finally:
-        task.cancel()
     return []
 
 

@@ -23,6 +23,7 @@ import structlog
 from sqlalchemy import Connection, text
 from sqlalchemy.ext.asyncio import AsyncEngine
 
+from tallystick.common.background_tasks import run_detached
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.db.engines import create_postgres_engine, create_sqlite_engine
@@ -415,8 +416,17 @@ class PostgresDatabase:
 
 
 async def _run_transaction(engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
-    async with engine.begin() as connection:
-        return await connection.run_sync(work)
+    """Run a transaction in its own task, so that cancelling the caller always succeeds at once.
+
+    Otherwise the cleanup would wait for the server. If the connection were lost meanwhile, that
+    error would replace the cancellation, and a retry loop would continue.
+    """
+
+    async def run() -> T:
+        async with engine.begin() as connection:
+            return await connection.run_sync(work)
+
+    return await run_detached(run())
 
 
 def _create_postgres_engine(
@@ -436,5 +446,5 @@ def _create_postgres_engine(
         BUSY_MS / 1000,
         isolation_level=isolation,
         execution_options={"postgresql_readonly": True} if read_only else {},
-        pool_recycle=CONNECTION_AGE_S_MAX,
+        pool_recycle=CONNECTION_AGE_S_MAX if session_attrs == PREFER_STANDBY else -1,
     )

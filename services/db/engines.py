@@ -12,6 +12,7 @@ from typing import Any
 from sqlalchemy import Engine, create_engine, event
 from sqlalchemy.engine import URL
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
+from sqlalchemy.util.concurrency import await_only
 
 from tallystick.services.db.postgres_hosts import connect
 from tallystick.services.db.postgres_options import parse_url_options
@@ -90,7 +91,7 @@ def create_postgres_engine(
             await get_session_monitor(url).add(connection)
         return connection
 
-    return create_async_engine(
+    engine = create_async_engine(
         "postgresql+asyncpg://",
         connect_args={"async_creator_fn": open_connection},
         pool_pre_ping=True,
@@ -99,3 +100,14 @@ def create_postgres_engine(
         pool_timeout=busy_s,
         **options,
     )
+    engine.dialect.do_ping = _ping  # type: ignore[method-assign]
+    return engine
+
+
+def _ping(dbapi_connection: Any) -> bool:
+    """Test a pooled connection with one round trip. The dialect's own test takes three."""
+    try:
+        await_only(dbapi_connection.driver_connection.execute("SELECT 1"))
+    except Exception:  # the pool reconnects, and reports any error that persists
+        return False
+    return True

@@ -154,3 +154,22 @@ async def test_query_on_a_former_primary_is_aborted(postgres):
     with pytest.raises(Unreachable):
         await database.write(wait_on_former_primary)
     assert await database.write(leases.read_clock_ms) > 0
+
+
+async def test_error_during_cleanup_does_not_replace_a_cancellation(postgres):
+    """A job would retry instead of ending, and its instance would never stand by."""
+    _, database = postgres
+    has_started = asyncio.Event()
+
+    def lose_connection_during_cleanup(connection):
+        has_started.set()
+        try:
+            connection.execute(text("SELECT pg_sleep(60)"))
+        finally:
+            raise ConnectionResetError
+
+    task = asyncio.create_task(database.write(lose_connection_during_cleanup))
+    await has_started.wait()
+    await cancel_and_wait(task)
+    assert task.cancelled()
+    assert await database.write(leases.read_clock_ms) > 0
