@@ -108,6 +108,6 @@ def _ping(dbapi_connection: Any) -> bool:
     """Test a pooled connection with one round trip. The dialect's own test takes three."""
     try:
         await_only(dbapi_connection.driver_connection.execute("SELECT 1"))
-    except Exception:  # the pool reconnects, and reports any error that persists
+    except Exception:  # noqa: BLE001  # the pool reconnects, and reports a lasting error
         return False
     return True
