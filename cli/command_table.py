@@ -155,6 +155,11 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
                 "check": Entry("bank.operations:check", "Check your bank.", extra=FRAUD),
                 "backup": Entry("bank.operations:backup", "Back up your bank.", extra=FRAUD),
                 "install": Entry("bank.operations:install", "Install the services.", extra=FRAUD),
+                "kubernetes": Entry(
+                    "bank.operations:export_for_kubernetes",
+                    "Write the Helm chart, values and Secrets.",
+                    extra=FRAUD,
+                ),
             },
             headings=("Run your bank", "Manage members"),
         ),

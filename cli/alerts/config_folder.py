@@ -220,11 +220,11 @@ def _build_tls_target(kind: str, entry: EndpointEntry, certificate: bytes) -> Ta
     address = str(HostPort(host, port))
     file = f"{CERTIFICATES}/{quote(entry.name, safe='')}.crt"
     return Target(
-        kind, entry.name, address, file, _choose_server_name(entry.name, host, certificate)
+        kind, entry.name, address, file, choose_server_name(entry.name, host, certificate)
     )
 
 
-def _choose_server_name(name: str, host: str, certificate: bytes) -> str:
+def choose_server_name(name: str, host: str, certificate: bytes) -> str:
     """Choose the TLS server name: the URL's host if the certificate lists it, and otherwise the
     certificate's first name. Any name is safe, because only this certificate is trusted.
     """

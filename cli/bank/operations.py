@@ -1,6 +1,7 @@
-"""The commands `tallystick bank run`, `install`, `check` and `backup`. None reads a root key."""
+"""The commands `bank run`, `install`, `kubernetes`, `check` and `backup`. None opens a root key."""
 
 import os
+import re
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -86,6 +87,57 @@ def install(
     if not only_print:
         check_not_running(folder, units, Path("/"), selected)
     install_units(units, only_print, as_json)
+
+
+def export_for_kubernetes(
+    file: BankFile = Path(),
+    *,
+    out: Annotated[Path, typer.Option(metavar="DIR", help="Directory for the output.")],
+    name: Annotated[
+        str, typer.Option(help="Prefix of the Kubernetes objects (default: the folder's name).")
+    ] = "",
+    with_node: Annotated[
+        bool,
+        typer.Option(
+            "--move-node",
+            help="Also pack the stopped node's ledger and signing keys for its volume, and move "
+            "its double-sign guard there. A validator then no longer starts in this folder.",
+        ),
+    ] = False,
+    mounted: Annotated[
+        list[Path] | None,
+        typer.Option(
+            metavar="PATH",
+            help="A file or folder that you mount at the same path, and that no Secret gets. Can "
+            "be repeated.",
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Write the Helm chart, and your bank's values and Secrets.
+
+    Each pod's Secret has only the files that its service needs, and none has a root key. Run this
+    command again after `bank setup` and after an upgrade.
+    """
+    from tallystick.cli.bank.kubernetes import NODE_ARCHIVE, KubernetesExport, move_node
+
+    folder = _find_bank_folder(file)
+    name = name or "-".join(re.findall("[a-z0-9]+", folder.name.lower()))
+    if not re.fullmatch("[a-z]([a-z0-9-]{0,36}[a-z0-9])?", name):
+        fail(f"{name!r} is not a valid name; pass a --name like bank-a, of up to 38 characters")
+    export = KubernetesExport(folder, name, [path.resolve() for path in mounted or ()])
+    export.write(out)
+    files = ["chart", "values.yaml", "secrets.json"]
+    if with_node and export.node is not None:
+        move_node(export.node, out / NODE_ARCHIVE)
+        files.append(NODE_ARCHIVE)
+    print_result(
+        as_json,
+        {"folder": str(out), "name": name, "files": files},
+        f"Wrote {', '.join(files)} to {out}. Next steps:",
+        f"  kubectl apply --server-side -f {out}/secrets.json",
+        f"  helm upgrade --install {name} {out}/chart -f {out}/values.yaml -f YOUR_VALUES",
+    )
 
 
 def check(file: BankFile = Path(), as_json: Json = False) -> None:

@@ -1,6 +1,7 @@
 """Implements `tallystick ledger backup` and `tallystick ledger restore`."""
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -35,12 +36,20 @@ GUARD_AHEAD_WARNING = (
 
 
 def back_up_ledger(
-    config: Path, destination: Path, token: Path | None, key: str | None, as_json: bool
+    config: Path,
+    destination: Path,
+    token: Path | None,
+    key: str | None,
+    as_json: bool,
+    host: str = "",
 ) -> None:
     """Back up a node's ledger to a directory and print a summary. If an access token is given, the
-    data is fetched from the running node.
+    data is fetched from the running node, which may be on another `host`.
     """
-    settings = load_node_settings(config)
+    if host and token is None:
+        fail("--host requires --token")
+    settings = load_node_settings(config, files=not host)
+    settings = replace(settings, api_host=host or settings.api_host)
     display = ProgressDisplay(as_json)
     keys = load_node_keys(settings) if key is None else load_keys([key])
     encryption_key = keys[-1] if keys else None

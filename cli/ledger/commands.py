@@ -133,6 +133,9 @@ def backup(
         ),
     ] = None,
     as_json: Json = False,
+    host: Annotated[
+        str, typer.Option(help="Reach the running node at this host, from another machine.")
+    ] = "",
 ) -> None:
     """Back up the certified ledger of a stopped or running node. The backup is encrypted if the
     node's data is.
@@ -140,7 +143,7 @@ def backup(
     from tallystick.cli.ledger.backup import back_up_ledger
 
     destination = to if keep is None else next_backup_folder(to)
-    back_up_ledger(config, destination, token, key, as_json)
+    back_up_ledger(config, destination, token, key, as_json, host)
     if keep is not None:
         try:
             delete_old_backups(to, keep)

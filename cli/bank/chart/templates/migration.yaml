@@ -1,0 +1,12 @@
+{{- $args := list "books" "migrate" "--config" "/etc/tallystick/database/books.toml" }}
+{{- $job := dict "root" . "name" "migrate" "values" .Values.migration "secret" "database" "args" $args }}
+apiVersion: batch/v1
+kind: Job
+metadata:
+  {{- include "tallystick.metadata" $job | nindent 2 }}
+  annotations:
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 2
+  template: {{- include "tallystick.pod" $job | nindent 4 }}

@@ -1,0 +1,58 @@
+{{- $monitoring := .Values.monitoring }}
+{{- $servers := include "tallystick.servers" . | splitList " " }}
+{{- $secret := printf "%s-metrics" .Values.name }}
+{{- /* The values of the label `tallystick`, which the alert rules select. */}}
+{{- $kinds := dict "node" (ternary "observer" "member" (eq .Values.node.role "observer")) "books" "books" "fraud" "fraud" "gateway" "hub" }}
+{{- if $monitoring.serviceMonitors }}
+{{- range $name := $servers }}
+{{- $server := dict "root" $ "name" $name "labels" $monitoring.labels }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: ServiceMonitor
+metadata: {{- include "tallystick.metadata" $server | nindent 2 }}
+spec:
+  selector: {{- include "tallystick.selector" $server | nindent 4 }}
+  endpoints:
+    - port: api
+      interval: 15s
+      {{- if ne $name "fraud" }}
+      {{- $certificate := ternary "node" "books" (eq $name "node") }}
+      scheme: https
+      tlsConfig:
+        serverName: {{ get $monitoring.serverNames $certificate | quote }}
+        ca:
+          secret: {name: {{ $secret }}, key: {{ $certificate }}.crt}
+      authorization:
+        credentials: {name: {{ $secret }}, key: token}
+      {{- end }}
+      relabelings:
+        - {action: replace, targetLabel: network, replacement: {{ quote $monitoring.network }}}
+        - {action: replace, targetLabel: tallystick, replacement: {{ get $kinds $name }}}
+        - {action: replace, targetLabel: node, sourceLabels: [__meta_kubernetes_pod_name]}
+{{- end }}
+{{- end }}
+{{- if $monitoring.alertRules }}
+{{- if not $monitoring.serviceMonitors }}
+{{- fail "monitoring.alertRules requires monitoring.serviceMonitors, whose labels the rules select" }}
+{{- end }}
+{{- $rules := .Files.Get "alert-rules.yml" | required "alert-rules.yml is missing; use the chart that `tallystick bank kubernetes` writes" | fromYaml }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata: {{- include "tallystick.metadata" (dict "root" . "name" "alerts" "labels" $monitoring.labels) | nindent 2 }}
+spec:
+  groups:
+    {{- toYaml $rules.groups | nindent 4 }}
+    # A pod that cannot be scheduled is no scrape target, so `up == 0` does not detect it.
+    - name: tallystick-pods
+      rules:
+        {{- range $servers }}
+        - alert: PodsMissing
+          expr: absent(up{namespace="{{ $.Release.Namespace }}", service="{{ $.Values.name }}-{{ . }}"})
+          for: 2m
+          labels: {severity: page, network: {{ quote $monitoring.network }}}
+          annotations:
+            summary: {{ $.Values.name }}-{{ . }} has no running pod
+            runbook: docs/operations/kubernetes.md#monitoring
+        {{- end }}
+{{- end }}
