@@ -131,6 +131,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
     parser.add_argument("--outage", type=float, default=60.0, help="seconds of a freeze or a cut")
+    parser.add_argument("--rate", type=float, default=1.0, help="submissions a second by each hub")
     parser.add_argument("--confidential", action="store_true", help="use a confidential network")
     options = parser.parse_args(arguments)
     folder = Path(tempfile.mkdtemp(prefix="tallystick-chaos-"))
@@ -139,7 +140,7 @@ def main(arguments: list[str]) -> int:
     try:
         with run_hubs(folder, options.seed, options.confidential, PRUNING_VALIDITY_S) as traffic:
             campaign = Campaign(traffic, random.Random(f"faults {options.seed}"), options.outage)
-            problems = campaign.run(options.minutes)
+            problems = campaign.run(options.minutes, options.rate)
     except ScriptError as error:
         print(f"error: {error}", file=sys.stderr)
         return 1
