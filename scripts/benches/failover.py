@@ -32,6 +32,7 @@ from localnet.production import PRUNING_VALIDITY_S
 from localnet.production_instances import LEASES, RedundantBank
 
 SIGNALS: Final = {"kill": signal.SIGKILL, "freeze": signal.SIGSTOP}
+WARM_UP_S: Final = 15.0
 RECOVERY_S: Final = 5.0
 """The time between two measurements, once every service is ready again."""
 
@@ -97,6 +98,7 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> Result:
     with run_hubs(folder, 1, options.confidential, PRUNING_VALIDITY_S) as traffic:
         bank = traffic.network.redundant_bank
         traffic.start(options.rate, ["payment"])
+        time.sleep(WARM_UP_S)
         for name, scenario in list_scenarios(bank, options.seconds).items():
             bank.wait_until_ready()
             time.sleep(RECOVERY_S)

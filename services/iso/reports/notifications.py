@@ -34,9 +34,11 @@ from tallystick.services.iso.store.outbox_store import OutboxEntry
 POLL_INTERVAL_S: Final = 0.2
 """Interval between polls of the books database when there is nothing new."""
 BATCH_PAUSE_S: Final = 1.0
-"""Pause after a batch that reached the latest block, so that the next blocks share their queries
-and disk syncs.
+"""Longest pause after a batch that reached the latest block, so that the next blocks share their
+queries and disk syncs.
 """
+PAUSE_PER_FILE_S: Final = 0.05
+"""The pause grows with the batch, because it saves little while there are few payments."""
 ENTRIES_PER_BATCH: Final = 1_000
 """Number of entries per batch. A batch is synced to disk together."""
 DETAILS_WAIT_S: Final = 10.0
@@ -77,6 +79,7 @@ class Notifier:
     """Set this event to stop after the current batch."""
     _blocked_reason: str = ""
     _is_caught_up: bool = False
+    _file_count: int = 0
     _awaited: tuple[LedgerPosition, float] | None = None
     """The credit whose details the notifications are waiting for, and since when."""
 
@@ -94,7 +97,8 @@ class Notifier:
                     return
                 await sleep_unless_stopped(POLL_INTERVAL_S, self.ending)
             elif self._is_caught_up and not once:
-                await sleep_unless_stopped(BATCH_PAUSE_S, self.ending)
+                pause_s = POLL_INTERVAL_S + PAUSE_PER_FILE_S * self._file_count
+                await sleep_unless_stopped(min(BATCH_PAUSE_S, pause_s), self.ending)
 
     def _log_blocked(self, reason: str) -> None:
         """Log why notifications are blocked, once per reason."""
@@ -122,6 +126,7 @@ class Notifier:
         if until <= position:
             return False
         await self.outbox.publish(files, until)
+        self._file_count = len(files)
         return True
 
     def _build_next_batch(

@@ -4,6 +4,7 @@ The position moves by compare-and-set in the transaction that adds the entries, 
 has been superseded adds nothing.
 """
 
+import time
 from collections.abc import Sequence
 from typing import Final
 
@@ -21,6 +22,8 @@ UNACKNOWLEDGED_MAX: Final = 10_000
 """Number of notifications in the outbox above which later ones wait in the ledger."""
 UNSAVED_BLOCKS_MAX: Final = 10_000
 """Number of blocks without a notification that a new process may have to read again."""
+UNUSED_S_MAX: Final = 5.0
+"""Time without use after which the position is read again, as another instance may have moved it."""
 
 
 class NotificationOutbox:
@@ -32,10 +35,13 @@ class NotificationOutbox:
         self._saved: LedgerPosition | None = None
         self._position: LedgerPosition | None = None
         """Ahead of `_saved` after blocks without a notification."""
+        self._used_s = 0.0
 
     async def position(self) -> LedgerPosition | None:
         """Return the position to continue from, or None if there has never been one."""
-        if self._position is None:
+        previous_s, self._used_s = self._used_s, time.monotonic()
+        if self._position is None or self._used_s - previous_s > UNUSED_S_MAX:
+            self._position = None
             await self._database.read(_require_room)  # before a batch is built in vain
             saved = await self._database.read(_read_position)
             self._position = self._saved = None if saved is None else decode_position(saved)

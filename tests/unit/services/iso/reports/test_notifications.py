@@ -109,15 +109,23 @@ def test_fetched_notifications_equal_the_files_and_wait_for_a_slow_hub(
     assert pauses > 1
 
 
-def test_superseded_instance_adds_no_notification(populated_books, reporter, all_files, tmp_path):
+@pytest.mark.parametrize("was_standby", [False, True])
+def test_superseded_instance_adds_no_notification(
+    populated_books, reporter, all_files, tmp_path, monkeypatch, was_standby
+):
+    monkeypatch.setattr(notification_outbox, "UNUSED_S_MAX", 0 if was_standby else 3_600)
+
     async def resume_after_takeover():
         frozen, _ = await open_notifier(reporter, tmp_path / "frozen", begin=START_POSITION)
         await frozen.start()
         await frozen.start()
         files = await write_notifications(reporter, tmp_path / "successor", is_new=False)
         assert len(files) == len(all_files)
-        with pytest.raises(OperationalError, match="another instance"):
-            await frozen.step()
+        if was_standby:
+            assert not await frozen.step()
+        else:
+            with pytest.raises(OperationalError, match="another instance"):
+                await frozen.step()
         await frozen.run(once=True)
 
     populated_books.run(resume_after_takeover())
