@@ -23,7 +23,7 @@ UNACKNOWLEDGED_MAX: Final = 10_000
 UNSAVED_BLOCKS_MAX: Final = 10_000
 """Number of blocks without a notification that a new process may have to read again."""
 UNUSED_S_MAX: Final = 5.0
-"""Time without use after which the position is read again, as another instance may have moved it."""
+"""Idle time after which the position is read again, as another instance may have moved it."""
 
 
 class NotificationOutbox:
