@@ -244,6 +244,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
                 "trust": Entry("iso.interbank:trust_gateway"),
                 "know": Entry("iso.interbank:trust_gateway", is_hidden=True),
                 "prove": Entry("iso.interbank:prove_message"),
+                "trace": Entry("iso.interbank:trace_payment"),
                 "send": Entry("iso.gateway:send_messages"),
                 "fetch": Entry("iso.gateway:fetch_messages"),
                 "install": Entry("systemd.commands:install_hub"),

@@ -71,7 +71,8 @@ def write_alarms(
     as_json: Json = False,
 ) -> None:
     """Generate prometheus.yml, rules.yml and alertmanager.yml to monitor a network's nodes and
-    books services. An existing alertmanager.yml is kept.
+    books services, and Grafana dashboards for the network and for a bank. An existing
+    alertmanager.yml is kept.
     """
     folder = network if network.is_dir() else network.parent
     options = MonitoringOptions(
@@ -97,5 +98,6 @@ def write_alarms(
         f"  prometheus --config.file={output_dir}/prometheus.yml --web.listen-address=127.0.0.1:9090",
         f"  prometheus-alertmanager --config.file={output_dir}/alertmanager.yml "
         f"--web.listen-address={alertmanager} --cluster.listen-address=",
+        f"  import the files in {output_dir}/dashboards into Grafana",
         f"See {manual} for how to run them as services and what each alert means",
     )

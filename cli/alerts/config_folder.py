@@ -1,8 +1,8 @@
 """Writes the Prometheus and Alertmanager configuration folder for the network described by a
 network.json file.
 
-The folder is self-contained (three configuration files, each server's certificate and a token), so
-it can be copied to the monitoring host.
+The folder is self-contained (three configuration files, two dashboards, each server's certificate
+and a token), so it can be copied to the monitoring host.
 """
 
 import ipaddress
@@ -17,6 +17,7 @@ from urllib.parse import quote, urlsplit
 from cryptography import x509
 
 from tallystick.cli.alerts.alert_rule import MANUAL
+from tallystick.cli.alerts.dashboards import DASHBOARDS, render_dashboard
 from tallystick.cli.alerts.prometheus_config import (
     ALERTS,
     MonitoredNetwork,
@@ -118,6 +119,9 @@ def write_monitoring_config(
     write_output(folder / "rules.yml", rules.encode())
     prometheus_config = render_prometheus_config(monitored_network, options.haste)
     write_output(folder / "prometheus.yml", prometheus_config.encode())
+    (folder / "dashboards").mkdir(exist_ok=True)
+    for name in DASHBOARDS:
+        write_output(folder / "dashboards" / f"{name}.json", render_dashboard(name).encode())
     alertmanager_path = folder / "alertmanager.yml"
     if not alertmanager_path.exists():
         text = render_alertmanager_config(options.webhook, options.haste)

@@ -6,6 +6,9 @@ from typing import Final
 
 from tallystick.cli.alerts.alert_rule import AlertRule, Severity
 
+_REJECTED: Final = "sum by (network, node) (increase(tallystick_iso_rejections_total[10m]))"
+_SETTLED: Final = "sum by (network, node) (increase(tallystick_iso_settlement_seconds_count[10m]))"
+
 HUB_ALARMS: Final = (
     AlertRule(
         "HubDown",
@@ -15,6 +18,22 @@ HUB_ALARMS: Final = (
         "{{ $labels.node }} is not responding",
         "No response from {{ $labels.instance }}. This bank's ISO 20022 payments are not "
         "being processed, and payments from other gateways are delayed.",
+    ),
+    AlertRule(
+        "GatewayNotReady",
+        Severity.PAGE,
+        "tallystick_iso_ready == 0",
+        120,
+        "{{ $labels.node }} cannot process messages",
+        "See /readyz at {{ $labels.instance }} for the reason. It will resume automatically.",
+    ),
+    AlertRule(
+        "GatewayRejectsPayments",
+        Severity.TICKET,
+        f"({_REJECTED} >= 10) / ({_REJECTED} + {_SETTLED}) > 0.1",
+        120,
+        "{{ $labels.node }} is rejecting many payments",
+        "{{ $value | humanizePercentage }} of its payments in the last ten minutes were rejected.",
     ),
     AlertRule(
         "MessagesWait",

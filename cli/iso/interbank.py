@@ -1,5 +1,5 @@
-"""The `tallystick iso descriptor`, `trust` and `prove` commands, which exchange gateway descriptors
-and prove which message a payment was for.
+"""The `tallystick iso descriptor`, `trust`, `prove` and `trace` commands, which exchange gateway
+descriptors, prove which message a payment was for, and print a payment's timeline.
 """
 
 from collections.abc import Awaitable, Callable
@@ -11,10 +11,11 @@ import typer
 
 from tallystick.cli.iso.gateway import Config
 from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import print_result
+from tallystick.cli.operator_support.output import CommandError, print_result
 from tallystick.cli.wallet_support.options import PasswordFile
-from tallystick.cli.wallet_support.output import report_errors
+from tallystick.cli.wallet_support.output import escape_controls, report_errors
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 
 if TYPE_CHECKING:
@@ -145,6 +146,38 @@ def prove_message(
         f"Wrote the proof of this payment's message to {out}. Verify it with: tallystick "
         f"receipt verify {out}",
     )
+
+
+def trace_payment(
+    uetr: Annotated[str, typer.Argument(help="The UETR, or a TxId, end-to-end id or ledger id.")],
+    config: Config,
+    as_json: Json = False,
+) -> None:
+    """Print the steps of an outgoing or incoming payment, with the time of each in UTC.
+
+    Reads only the bank's database, so the gateway need not be running. Shows no screening results.
+    """
+    traces = _run_with_gateway(config, lambda admin: admin.trace_payments(uetr.strip()))
+    if not traces:
+        advice = "If its whole file was rejected, it is only in the gateway's log"
+        raise CommandError("NOT_FOUND", f"the bank's database has no such payment. {advice}")
+    documents, lines = [], []
+    for trace in traces:
+        message_type, own_uetr, attempt = parse_uetr_id(trace.id) or ("payment", None, 1)
+        lines += ["", f"{trace.direction} {message_type} {own_uetr or uetr}, attempt {attempt}"]
+        steps = []
+        for kind, time_ms, title, detail, _ in trace.steps:
+            time = None if time_ms is None else _format_time(time_ms)
+            steps.append({"kind": kind, "time": time, "title": title, "detail": detail})
+            lines.append(escape_controls(f"  {time or '':24}  {title}. {detail}").rstrip())
+        lines += [f"  Waiting for {trace.waiting_for}."] if trace.waiting_for else []
+        parts = {"uetr": own_uetr, "type": message_type, "attempt": attempt}
+        documents.append({**trace._asdict(), "id": trace.id.hex(), **parts, "steps": steps})
+    print_result(as_json, {"payments": documents}, *lines[1:])
+
+
+def _format_time(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%dT%H:%M:%S}.{time_ms % 1000:03}Z"
 
 
 def _run_with_gateway(config: Path, operation: "Callable[[GatewayAdmin], Awaitable[T]]") -> T:

@@ -3,7 +3,9 @@
 import json
 import shlex
 import shutil
+import sqlite3
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
 from typing import Any, Final
 
 from lxml import etree
@@ -24,7 +26,6 @@ from localnet.network import (
 )
 
 BIC_BY_BANK: Final = dict(zip(("bank-a", "bank-b", "bank-c", "bank-d"), BICS, strict=True))
-PAUSE_EVENT: Final = "pending payments updated for hits"
 OFFICER: Final = "--token-file anna.jwt"
 
 
@@ -124,9 +125,9 @@ class DemoBank(Terminal):
         return wait_until(find_hits, f"{self.name} has no hit on {name}", BUSY_S)[0]
 
     def count_paused(self) -> int:
-        """Return how many pending payments the fraud service has paused, according to its log."""
-        lines = (self.folder / "fraud.log").read_text().split("\n")[:-1]
-        return sum(json.loads(line)["payments"] for line in lines if PAUSE_EVENT in line)
+        """Return how many pending payments the fraud service has paused."""
+        with closing(sqlite3.connect(self.folder / BOOKS / "books.sqlite")) as database:
+            return int(database.execute("SELECT count(*) FROM pauses_1").fetchone()[0])
 
     def _write_list(self, listed: Sequence[str]) -> None:
         rows = (f"NK-{number},Company,{name},\n" for number, name in enumerate(listed, 1))

@@ -11,6 +11,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Final
@@ -93,6 +94,8 @@ class ProductionDemo(production_day.ProductionDay):
         for bank in self.production.banks:
             self.reconcile(bank)
         self.summary["reconciled"] = [bank.name for bank in self.production.banks]
+        orders = (order for bank in self.production.banks for order in bank.hub.orders)
+        self.summary["orders"] = [asdict(order) | {"deadline": None} for order in orders]
         self.check_banks()
 
     def close_day(self) -> None:

@@ -35,3 +35,8 @@ def block_incoming_payment(demo: ProductionDay) -> None:
     demo.console.print_line(f"camt.054: {note}")
     delivered = payee.hub.find_messages("received", order.uetr)
     demo.expect(len(delivered), 0, "the hub has no message with which to credit a customer")
+    for bank in demo.production.banks:
+        demo.console.print_command(f"{bank.name}$ tallystick iso trace {order.uetr}")
+        trace = bank.run("iso", "trace", order.uetr, "--config", str(bank.iso_config))
+        demo.console.print_output(trace)
+        demo.summary[f"trace at {bank.name}"] = trace

@@ -159,6 +159,12 @@ def reauthorize(request: web.Request) -> Principal:
     )
 
 
+def get_path_pattern(request: web.Request) -> str:
+    """Return a request's path for the log, with placeholders for its account or other values."""
+    resource = request.match_info.route.resource
+    return resource.canonical if resource else ""
+
+
 def _find_route(request: web.Request) -> Route | None:
     resource = request.match_info.route.resource
     return request.app[ROUTE_TABLE].get((request.method, resource.canonical)) if resource else None
@@ -241,6 +247,7 @@ def _error_response(
     request: web.Request, error: Exception, error_style: ErrorStyle
 ) -> web.Response:
     """Convert an exception to a response, and log it if it is unexpected."""
+    path = get_path_pattern(request)
     match error:
         case Refused():
             return problem_from_refusal(error, error_style)
@@ -252,14 +259,14 @@ def _error_response(
                 f"The request body is incomplete. {error_style.no_effect_note}",
             )
         case ConnectionError() if request.transport is None or request.transport.is_closing():
-            log.debug("client gone", method=request.method, path=request.path, error=str(error))
+            log.debug("client gone", method=request.method, path=path, error=str(error))
             return web.Response(status=CLIENT_GONE)  # only recorded in metrics
         case OperationalError():
-            log.warning("unavailable", method=request.method, path=request.path, error=str(error))
+            log.warning("unavailable", method=request.method, path=path, error=str(error))
             return service_unavailable_response(error_style)
         case _:
             event = "broken invariant" if isinstance(error, InvariantError) else "failure"
-            log.error(event, method=request.method, path=request.path, exc_info=error)
+            log.error(event, method=request.method, path=path, exc_info=error)
             return internal_error_response(error_style)
 
 

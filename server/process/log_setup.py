@@ -5,6 +5,7 @@ import logging
 import sys
 import threading
 import time
+import traceback
 from functools import lru_cache
 from types import TracebackType
 from typing import TextIO, cast
@@ -12,10 +13,11 @@ from typing import TextIO, cast
 import msgspec
 import structlog
 from structlog.contextvars import merge_contextvars
-from structlog.processors import add_log_level, format_exc_info
+from structlog.processors import ExceptionRenderer, add_log_level
 from structlog.stdlib import ProcessorFormatter
-from structlog.typing import EventDict, FilteringBoundLogger
+from structlog.typing import EventDict, ExcInfo, FilteringBoundLogger
 
+from tallystick.network.wire.errors import InvariantError, OperationalError, Refused
 from tallystick.server.process.log_redaction import sanitize_fields
 from tallystick.server.process.log_writer import LogOutput
 
@@ -30,6 +32,7 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
     non-blocking `LOG`.
     """
     threshold = logging.getLevelNamesMapping()[level.upper()]
+    render_exception = ExceptionRenderer(_format_exception)
 
     def render_line(logger: object, method: str, event: EventDict) -> str:
         """Add the context, node, level and time to an event, and return it as redacted JSON."""
@@ -38,7 +41,8 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
         add_log_level(logger, method, event)
         event["timestamp"] = _format_timestamp()
         if "exc_info" in event:
-            event = format_exc_info(logger, method, event)
+            event = render_exception(logger, method, event)
+            event["event"] = str(event["event"]).partition("\n")[0]  # asyncio appends the error
         return _render_json(sanitize_fields(event))
 
     target: TextIO | LogOutput = stream or LOG
@@ -61,6 +65,25 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
         _install_exception_hooks()
 
 
+def _format_exception(exc_info: ExcInfo) -> str:
+    """Return the tracebacks of an error and of its causes, newest first.
+
+    An unexpected error's message is left out, because it can quote a payment or a database row.
+    """
+    errors, lines = [exc_info[1]], ["Traceback (most recent call last):\n"]
+    for error in errors:
+        lines += [*traceback.format_tb(error.__traceback__), type(error).__name__]
+        if isinstance(error, OperationalError | InvariantError):
+            lines.append(f": {error}")
+        elif isinstance(error, Refused | OSError):
+            lines.append(f": {error.reason.code if isinstance(error, Refused) else error.strerror}")
+        lines.append("\nCaused by:\n")
+        cause = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+        causes = error.exceptions if isinstance(error, BaseExceptionGroup) else (cause,)
+        errors.extend(other for other in causes if other is not None and other not in errors)
+    return "".join(lines[:-1])
+
+
 def _install_exception_hooks() -> None:
     """Log uncaught and unraisable exceptions as single JSON lines instead of Python's multi-line
     tracebacks.
@@ -68,12 +91,12 @@ def _install_exception_hooks() -> None:
     log = structlog.get_logger("python")
 
     def log_uncaught(
-        exc_type: type[BaseException], error: BaseException, traceback: TracebackType | None
+        exc_type: type[BaseException], error: BaseException, stack: TracebackType | None
     ) -> None:
         if not issubclass(exc_type, Exception):
-            sys.__excepthook__(exc_type, error, traceback)
+            sys.__excepthook__(exc_type, error, stack)
             return
-        log.critical("not caught", exc_info=(exc_type, error, traceback))
+        log.critical("not caught", exc_info=(exc_type, error, stack))
         LOG.drain()
 
     def log_uncaught_in_thread(args: threading.ExceptHookArgs) -> None:

@@ -7,11 +7,14 @@ from typing import Final
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from tallystick.common.clock import unix_ms
 from tallystick.services.books.database.store.fraud_tables import Health
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
 
 UNABLE_TO_ASSESS: Final = 1_000_000
 """The impairment of an instance without any validator, or without its signer, lists or rules."""
+ALERT_COUNT_INTERVAL_MS: Final = 3_600_000
+"""How often the counters of alerts advance. A live counter would show which payment raised one."""
 
 
 @dataclass(slots=True, eq=False)
@@ -49,6 +52,8 @@ class FraudServiceStatus(Collector):
     """The database's time, in Unix ms, at which this instance last became the active one."""
     lacks_lists: bool = False
     """Whether the ledger wants the bank's payments screened, but the bank has no list."""
+    _published: tuple[int, int, int] = (0, 0, 0)
+    """The interval of the last scrape, and the two counts of alerts at its first scrape."""
 
     def measure_impairment(self) -> int:
         """Return how many validators the bank's wallets try before one that this instance reaches,
@@ -144,11 +149,13 @@ class FraudServiceStatus(Collector):
                 "Number of banks whose monitoring rules or their approval log fail verification.",
             ),
         )
+        if self._published[0] != (interval := unix_ms() // ALERT_COUNT_INTERVAL_MS):
+            self._published = interval, self.alert_count, self.rule_alerts
         counters = (
             ("payments", self.payments, "Payments processed."),
-            ("noticed", self.alert_count, "Payments with a high score."),
+            ("noticed", self._published[1], "Payments with a high score. Advances hourly."),
             ("answered", self.answered, "Scores signed before the payment was ordered."),
-            ("rule_alerts", self.rule_alerts, "Alerts raised by monitoring rules."),
+            ("rule_alerts", self._published[2], "Alerts of monitoring rules. Advances hourly."),
         )
         for name, value, description in gauges:
             yield GaugeMetricFamily(f"tallystick_fraud_{name}", description, float(value))

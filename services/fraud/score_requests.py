@@ -9,7 +9,6 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
 from typing import Final, TypeAlias, cast
 
-import structlog
 from msgspec.structs import replace
 from sqlalchemy import Connection
 
@@ -68,8 +67,6 @@ PAYERS_MAX: Final = 500_000
 _Verified: TypeAlias = tuple[CheckedBody, Outgoing]
 CredentialVerifier: TypeAlias = Callable[[str, int], Awaitable[PayeeCredential | None]]
 """Returns the payee credential with this text if it is valid at this time in ms, or else None."""
-
-log = structlog.get_logger("fraud")
 
 
 class ScoreRequestHandler:
@@ -430,9 +427,6 @@ class ScoreRequestHandler:
                     attestations.append(self._attester.attest_assessment(results, now_ms))
             elif scored_payment is not None:
                 attestations.append(self._attester.attest_score(digest, scored_payment))
-            if scored_payment is not None:
-                value = scored_payment.score
-                log.debug("scored", payment=digest.hex(), score=value, after=history.position)
         return attestations
 
     def _should_hold(

@@ -1,6 +1,7 @@
 """Keeps a running service's feature settings up to date with the bank's customers file."""
 
 import asyncio
+import re
 from contextlib import suppress
 from typing import Final
 
@@ -60,7 +61,8 @@ class SettingsSource:
             settings = await asyncio.to_thread(load_feature_settings, self._config, self._books)
             self._configured, self.is_recorded = settings, False
         except OperationalError as error:
-            log.error("the previous customers file stays in use", why=str(error))
+            why = re.sub(r"(?s)(: \w+ \d+): .*", r"\1 is invalid", str(error))  # without its cells
+            log.error("the previous customers file stays in use", why=why)
 
     def _read_file_stamp(self) -> tuple[int, int, int] | None:
         if self._config.customers is not None:

@@ -182,9 +182,12 @@ async def _submit_messages(request: web.Request) -> web.Response:
     it is known by then.
     """
     parts = _authorize_caller(request)
-    result = await parts.intake.ingest_request(await request.read())
+    body = await request.read()
+    result = await parts.intake.ingest_request(body)
     if result.rejection is not None:
-        refusal = await parts.answers.reject_file(result.rejection, "request", in_folder=False)
+        refusal = await parts.answers.reject_file(
+            result.rejection, "request", in_folder=False, start=body
+        )
         return web.Response(status=422, body=refusal, content_type=XML)
     parts.worker.wake(result.numbers)
     deadline_s = time.monotonic() + parts.answer_s
@@ -289,7 +292,11 @@ async def _receive_from_gateway(request: web.Request) -> web.StreamResponse:
 @ROUTES.add("readyz", "GET /readyz", None, query=READINESS_QUERY)
 async def _get_readyz(request: web.Request) -> web.Response:
     """Readiness check. Returns 200 while messages are being processed, otherwise 503."""
-    parts = request.app[GATEWAY_PARTS]
+    return build_readiness_response(request, *await _check_readiness(request.app[GATEWAY_PARTS]))
+
+
+async def _check_readiness(parts: GatewayApiDependencies) -> tuple[list[str], list[str]]:
+    """Return why this instance is not ready, and the further causes that all instances share."""
     worker = parts.worker
     database_causes, key_causes = await asyncio.gather(
         run_check(parts.database.write(read_clock_ms)),
@@ -315,7 +322,7 @@ async def _get_readyz(request: web.Request) -> web.Response:
     shared_causes = [text for text, is_set in other_causes.items() if is_set]
     if worker.blocking_error and not (causes or shared_causes):
         shared_causes.append("messages cannot be processed; see the log")
-    return build_readiness_response(request, causes, shared_causes)
+    return causes, shared_causes
 
 
 @ROUTES.add(
@@ -329,5 +336,6 @@ async def _get_metrics(request: web.Request) -> web.Response:
     parts, principal = request.app[GATEWAY_PARTS], request[PRINCIPAL]
     if principal.scopes.isdisjoint({Scope.READ_ALL, Scope.READ_METRICS}):
         _authorize_caller(request)
-    await parts.watch.refresh()
+    causes, _ = await asyncio.gather(_check_readiness(parts), run_check(parts.watch.refresh()))
+    parts.watch.ready.set(not any(causes))
     return metrics_response(request, parts.registry)

@@ -1,8 +1,8 @@
-"""Implements the commands `tallystick iso descriptor`, `iso trust` and `iso prove`."""
+"""Implements the commands `tallystick iso descriptor`, `trust`, `prove` and `trace`."""
 
 import re
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Protocol
@@ -38,6 +38,7 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
     merge_descriptor_signatures,
 )
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
+from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
 from tallystick.services.iso.store.interbank_tables import HUB_CARDS
 from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.personal_data.vault import open_vault
@@ -138,12 +139,14 @@ class GatewayAdmin:
         payment was for.
         """
         await self._prepare_store()
-        vault = open_vault(self.config, self.settings.books)
-        try:
+        with closing(open_vault(self.config, self.settings.books)) as vault:
             proof = await self.books.run_query(prove, vault, _parse_payment_ids(payment))
-        finally:
-            vault.close()
         write_output(output_path, proof_to_bytes(proof), private=True)
+
+    async def trace_payments(self, text: str) -> list[PaymentTrace]:
+        """Return the bank's payments with a UETR, ledger id, `TxId` or end-to-end id."""
+        with closing(open_vault(self.config, self.settings.books)) as vault:
+            return await self.books.run_query(load_traces, vault, text, unix_ms())
 
     async def _prepare_store(self) -> None:
         """Create the tables if neither the gateway nor the books service has run yet."""
@@ -151,11 +154,8 @@ class GatewayAdmin:
             lambda connection: inspect(connection).has_table(HUB_CARDS.name)
         ):
             return
-        vault = open_vault(self.config, self.settings.books)
-        try:
+        with closing(open_vault(self.config, self.settings.books)) as vault:
             await self.books.database.write_durably(prepare_store, vault, self.books.genesis)
-        finally:
-            vault.close()
 
     def _build_descriptor(self, bank: int, address: str, *, new_keys: bool) -> GatewayDescriptor:
         """Return a new, unsigned gateway descriptor."""

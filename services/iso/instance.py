@@ -31,6 +31,7 @@ from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.monitor import Monitor
 from tallystick.services.iso.payment.network_rules import NetworkRules
+from tallystick.services.iso.payment.peer_backlog import PeerBacklog
 from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.store import store_ownership
@@ -64,6 +65,7 @@ class RunningGateway:
     returns: OrderedReturns
     outbox: Outbox
     lease: Lease | None
+    backlog: PeerBacklog
 
     async def run(self) -> None:
         """Run until cancelled or a task fails, and then drain."""
@@ -84,7 +86,7 @@ class RunningGateway:
     async def _run_jobs(self) -> None:
         """Run the jobs that one instance does for all."""
         jobs = self.delivery, self.notifier, self.lost_messages, self.indexer, self.returns
-        await _run_together(job.run() for job in jobs if job is not None)
+        await _run_together(job.run() for job in (*jobs, self.backlog) if job is not None)
 
 
 async def _run_together(jobs: Iterable[Coroutine[object, object, None]]) -> None:

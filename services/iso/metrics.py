@@ -1,13 +1,23 @@
-"""Prometheus metrics of the gateway: responses by status, rejected files and pending messages."""
+"""Prometheus metrics of the gateway. Their labels reveal no more than the payment hub is told."""
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Final
 
-from prometheus_client import CollectorRegistry, Counter, Gauge
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.db.connections import Database
+from tallystick.services.iso.messages.payment_status import REJECTED, SETTLED, Verdict
 from tallystick.services.iso.store import message_store, outbox_store
+
+_CODES: Final = (
+    "AB03 AB08 AC01 AC02 AC03 AG01 AG03 AG09 AG10 AG11 AGNT AM02 AM03 AM04 AM05 AM09 AM12 AM14 DS02 "
+    "DS04 DS0H DT01 DU01 ED05 FF01 MS03 NARR QUEUE_FULL RC04 RC07 RR01 RR02 RR03 TM01"
+)
+REASONS: Final = frozenset((*_CODES.split(), "other"))
+"""The values of the label `reason`. Another bank's gateway can reject with any code."""
+SETTLEMENT_BUCKETS_S: Final = (0.25, 0.5, 1, 2, 3, 5, 10, 20, 60, 300, 1_800, 7_200, 86_400)
 
 
 class GatewayMetrics:
@@ -47,8 +57,36 @@ class GatewayMetrics:
             "Age of the oldest message that the payment hub has not acknowledged.",
             registry=registry,
         )
+        self._settlement_s = Histogram(
+            "tallystick_iso_settlement_seconds",
+            "Time from receiving a payment until reporting its settlement, including any wait.",
+            buckets=SETTLEMENT_BUCKETS_S,
+            registry=registry,
+        )
+        self._rejections = Counter(
+            "tallystick_iso_rejections",
+            "Payments reported as rejected, by ISO 20022 reason code.",
+            ["reason"],
+            registry=registry,
+        )
+        self.peer_backlog = Gauge(
+            "tallystick_iso_peer_backlog",
+            "Outgoing payments without a final status, by the payee's bank. One instance reports it.",
+            ["bank"],
+            registry=registry,
+        )
+        self.ready = Gauge("tallystick_iso_ready", "1 while `/readyz` succeeds.", registry=registry)
         for status in ("ACSC", "RJCT", "PDNG"):
             self.responses.labels(status)
+        for reason in REASONS:
+            self._rejections.labels(reason)
+
+    def count_status(self, verdict: Verdict, received_ms: int) -> None:
+        """Count a payment's status. Only the instance that has stored it may call this."""
+        if verdict.status == SETTLED:
+            self._settlement_s.observe(max(0, self._now_ms() - received_ms) / 1_000)
+        elif verdict.status == REJECTED:
+            self._rejections.labels(verdict.reason if verdict.reason in REASONS else "other").inc()
 
     async def refresh(self) -> None:
         """Refresh the gauges of pending messages, keeping their values if the database is

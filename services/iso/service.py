@@ -68,6 +68,7 @@ from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, longest_hold_ms
+from tallystick.services.iso.payment.peer_backlog import PeerBacklog
 from tallystick.services.iso.payment.pending_cancellation import PendingCanceller
 from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
@@ -190,8 +191,9 @@ async def _assemble_gateway(
     pain_002 = config.order_status == "pain.002"
     responses = GatewayResponses(database, vault, writer, outbox, metrics, unix_ms, pain_002)
     sender = None if interbank is None else interbank.sender
+    routing = DirectoryRouter(books, vault, bank, unix_ms, writer.agent, config.bank_codes)
     inquiries = _build_inquiry_handler(
-        config, wallet, vault, reporter, responses, sender, screening
+        config, wallet, vault, reporter, responses, sender, screening, routing
     )
     worker = _build_worker(config, database, vault, responses, inquiries)
     intake = _build_intake(database, vault, reporter.zone, inquiries)
@@ -215,6 +217,7 @@ async def _assemble_gateway(
         OrderedReturns(reporter, vault, intake, worker.wake, unix_ms),
         outbox,
         Lease(database, "iso") if _is_shared(database) else None,
+        PeerBacklog(books, vault, routing, metrics),
     )
 
 
@@ -231,6 +234,7 @@ def _build_inquiry_handler(
     responses: GatewayResponses,
     sender: TimeLimitedSender | None,
     screening: MessageScreening,
+    routing: DirectoryRouter,
 ) -> InquiryHandler:
     """Create the handler of inquiries, together with the payment processor that it uses."""
     books = reporter.books
@@ -239,7 +243,6 @@ def _build_inquiry_handler(
     zone = reporter.zone
     ledger = _build_ledger_components(config, wallet, reporter, vault)
     give_up_ms = config.give_up_s * 1_000
-    routing = DirectoryRouter(books, vault, bank, unix_ms, writer.agent, config.bank_codes)
     processor = PaymentProcessor(
         ledger, books.database, routing, sender, bank, writer, zone, give_up_ms, screening
     )

@@ -20,6 +20,7 @@ from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.responder import InquiryResults
 from tallystick.services.iso.messages.message_ids import is_payment_message, list_message_keys
+from tallystick.services.iso.messages.payment_log import log_retry
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.payment.payment_attempts import (
     PaymentAttempts,
@@ -233,6 +234,8 @@ class GatewayWorker:
             self._error = ""
         except (OperationalError, Refused, OSError) as error:
             self._record_error(error)
+            for row in rows:
+                log_retry(row.key, "Message processing is blocked.")
             await asyncio.sleep(ERROR_PAUSE_S)
         except Exception:  # one message must not keep the others from being answered
             if len(rows) > 1:
@@ -240,6 +243,7 @@ class GatewayWorker:
                     await self._process_batch([row])
             else:
                 log.exception("failed to process a message", number=rows[0].number)
+                log_retry(rows[0].key, "The gateway failed to process the message.")
                 retry_ms = self._parts.now_ms() + ERROR_RETRY_MS
                 with suppress(OperationalError):
                     await self._parts.database.write(
@@ -303,6 +307,8 @@ class GatewayWorker:
         )
         numbers = [row.number for row, _ in payments]
         await parts.database.write(message_store.reschedule, numbers, parts.now_ms() + RECHECK_MS)
+        for row, _ in result.moved:
+            log_retry(row.key, "An earlier attempt missed its value date.")
         if result.moved:
             await self._process_payments(
                 {row.number: (row, message) for row, message in result.moved}
@@ -345,6 +351,8 @@ class GatewayWorker:
         for number, (row, message) in unfinished.items():
             verdict = latest_statuses.get(number, Verdict(PENDING))
             age_ms = now_ms - row.came_ms
+            if not verdict.is_waiting:
+                log_retry(row.key, verdict.text or OUTCOME_UNKNOWN_TEXT)
             if verdict.is_warning:
                 warnings.append((row, message, verdict))
             elif verdict.is_waiting or age_ms > self._open_after_ms:

@@ -1,8 +1,10 @@
 """Every demo passes its own checks, reports the expected summary and leaves no process running."""
 
 import json
+import shutil
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -11,6 +13,7 @@ import demo
 from demos.network import Demo
 from localnet.releases import find_release_unavailable_reason
 from tests import forked_demo
+from tests.e2e import observability
 from tests.selection import rotate_after
 
 SUMMARIES = {
@@ -85,13 +88,15 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
     # The default demo starts its processes as it does for a user.
     program = (sys.executable, str(demo.__file__)) if name == "settlement" else forked_demo.COMMAND
     command = [*program, name, "--quick", "--engine", engine]
-    result = subprocess.run(
-        [*command, "--folder", str(folder), "--json", str(summary_file)],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=840,
-    )
+    is_scraped = name == "production" and shutil.which("prometheus") is not None
+    with observability.scrape_bank(folder / "bank-b") if is_scraped else nullcontext():
+        result = subprocess.run(
+            [*command, "--folder", str(folder), "--json", str(summary_file)],
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=840,
+        )
     assert result.returncode == 0, result.stdout + result.stderr
     summary = json.loads(summary_file.read_text())
     assert {key: summary[key] for key in SUMMARIES[name]} == SUMMARIES[name]
@@ -102,6 +107,12 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
         roots = summary["state_roots"]
         assert (len(roots), len(set(roots.values()))) == (4 if name == "production" else 5, 1)
         assert (folder / "pids").read_text() == ""
+    if name == "production":
+        observability.check_logs(folder, summary["orders"])
+        observability.check_traces(summary)
+        if not is_scraped:
+            pytest.skip("the demo passed, but its dashboards need: apt-get install prometheus")
+        assert observability.list_empty_panels(folder / "bank-b") == []
 
 
 def test_every_demo_is_tested_and_every_released_name_selects_one() -> None:

@@ -438,6 +438,11 @@ async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, ser
             assert (await call(bank_client, "GET", "/v1/iso20022/outbox"))[0] == 403
             assert (await call(clients[0], "GET", "/v1/iso20022/outbox?limit=0"))[0] == 400
             assert (await call(clients[0], "GET", "/readyz?scope=instance"))[0] == 200
+            backlogs = [instance.backlog.metrics.peer_backlog for instance in instances]
+            async with asyncio.timeout(120):
+                while not (count := sum(bool(gauge.collect()[0].samples) for gauge in backlogs)):
+                    await asyncio.sleep(0.1)
+            assert count == 1
 
             await first.take(build_message(uetrs[1]))
             tasks[0].cancel()

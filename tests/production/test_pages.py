@@ -47,6 +47,11 @@ def test_both_banks_see_a_gateway_payment_and_their_money(production: Production
         timeline = page.partition("Timeline")[2].partition("ISO 20022 message")[0]
         assert sorted(steps, key=timeline.index) == steps
         assert "Waiting for" not in timeline
+        (trace,) = bank.query("iso", "trace", order.uetr, "--config", str(bank.iso_config))[
+            "payments"
+        ]
+        titles = [step["title"] for step in trace["steps"] if step["title"] in steps]
+        assert (titles, trace["waiting_for"]) == (steps, None)
 
         payments = user.open("/payments").text
         assert payments.count(f"UETR {order.uetr[:8]}") == 1

@@ -96,8 +96,11 @@ class Timeline:
     cases: Sequence[int] = ()
 
 
+QUEUED_TITLE: Final = "Queued"
+EARLIER_ATTEMPT: Final = "Earlier attempt"
+REPORTED_TITLE: Final = "Reported to your payment hub"
 _PENDING_TITLES: Final = {
-    PendingState.QUEUED: "Queued",
+    PendingState.QUEUED: QUEUED_TITLE,
     PendingState.REVIEW: "Held for review",
     PendingState.CAPTURE: "Authorized",
     PendingState.COUNTERPARTY: "Committed to the deal",
@@ -383,9 +386,9 @@ def _iter_departure(progress: MessageProgress | None) -> Iterator[Step]:
         yield Step("delivered", progress.delivered_ms, "Delivered to your payment hub")
     if progress is not None and progress.reported is not None:
         status, time_ms = progress.reported
-        yield Step("delivered", time_ms, "Reported to your payment hub", f"Status {status}.")
+        yield Step("delivered", time_ms, REPORTED_TITLE, f"Status {status}.")
 
 
 def _describe_failed_attempt(attempt: IndexedPayment) -> Step:
     title = advice_for_entry(attempt).title
-    return Step("failed", attempt.time_ms, "Earlier attempt", title, f"/payments/{attempt.place}")
+    return Step("failed", attempt.time_ms, EARLIER_ATTEMPT, title, f"/payments/{attempt.place}")

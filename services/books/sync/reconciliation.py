@@ -172,5 +172,5 @@ class BalanceReconciler:
             raise_alert, BooksAlertKind.BALANCE, subject, proof.height, message, now_ms
         )
         if is_new_alert:
-            log.error("a balance differs from the certified state", account=subject, why=message)
+            log.error("a balance differs from the certified state", account=subject, asset=asset)
         return 0

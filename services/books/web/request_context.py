@@ -15,7 +15,7 @@ from aiohttp import hdrs, web
 from tallystick.network.wire.errors import OperationalError, Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import RETRY_AFTER_S
-from tallystick.server.http.middleware import MIDDLEWARE
+from tallystick.server.http.middleware import MIDDLEWARE, get_path_pattern
 from tallystick.server.http.route import Handler
 from tallystick.services.books.api.access_recorder import AccessRecorder
 from tallystick.services.books.api.shard_routing import ShardScope, require_page_on_shard
@@ -244,10 +244,10 @@ def require_sign_in(
         except ConnectionError:
             raise  # the client has disconnected
         except OperationalError as error:
-            log.warning("database unavailable", path=request.path, error=str(error))
+            log.warning("database unavailable", path=get_path_pattern(request), error=str(error))
             return _render_failure(request, identity, "unavailable.html", 503)
         except Exception:  # last resort: show an error page and log the cause
-            log.exception("page failed", path=request.path)
+            log.exception("page failed", path=get_path_pattern(request))
             return _render_failure(request, identity, "failed.html", 500)
 
     return handle_request

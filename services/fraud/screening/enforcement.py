@@ -12,7 +12,6 @@ from functools import lru_cache
 from secrets import token_bytes
 from typing import Any, Final, NamedTuple, TypeAlias
 
-import structlog
 from sqlalchemy import Connection, Select, Table, bindparam, exists, select, update
 
 from tallystick.common.clock import unix_ms
@@ -67,8 +66,6 @@ POLL_S: Final = 0.5
 RETRY_DELAY_S: Final = 3.0
 VALID_MS: Final = 60_000
 """The lifetime of a transaction. It is constant, because deadlines order a payment's actions."""
-
-log = structlog.get_logger("fraud")
 
 
 class _Freeze(NamedTuple):
@@ -238,7 +235,6 @@ class HitEnforcement:
                 self._applied[payment.digest] = actions[payment.digest]
         await self._books.database.write_durably(_record_refusals, payments, reasons)
         require_accepted(reasons, harmless=(RejectReason.NOT_PENDING,))
-        log.info("pending payments updated for hits", bank=bank, payments=len(payments))
         return len(due_digests) > BATCH_SIZE
 
     def _link_hits(

@@ -221,7 +221,7 @@ class Screener:
             self.status.errors.pop(activity, None)
         elif self.status.errors.get(activity) != error:
             self.status.errors[activity] = error
-            log.error("sanctions screening failed", activity=activity, why=error)
+            log.error("sanctions screening failed", why=error)  # an activity can imply a hit
 
     async def flush_findings_or_log(self) -> None:
         """Call `flush_findings`, and log its error instead of raising it."""

@@ -25,7 +25,7 @@ def prove(snapshot: ReadSnapshot, vault: Vault, ids: Sequence[bytes]) -> Message
     Raises:
         Refused: NOT_FOUND if there is no such payment.
     """
-    for row in _find_stored_messages(snapshot, ids):
+    for row in find_stored_messages(snapshot, ids):
         payments = snapshot.tables.payments.c
         settled_query = select(payments.position).where(
             payments.request == row.root,
@@ -50,7 +50,7 @@ def prove(snapshot: ReadSnapshot, vault: Vault, ids: Sequence[bytes]) -> Message
     )
 
 
-def _find_stored_messages(snapshot: ReadSnapshot, ids: Sequence[bytes]) -> list[Row]:
+def find_stored_messages(snapshot: ReadSnapshot, ids: Sequence[bytes]) -> list[Row]:
     """Return the stored messages with these ids, for all banks and both directions."""
     banks = [bank.id for bank in snapshot.banks]
     keys = [Key(side, bank, id_) for id_ in ids for side in Side for bank in banks]

@@ -52,6 +52,7 @@ from tallystick.services.iso.interbank.message_validation import (
     validate_notice,
 )
 from tallystick.services.iso.messages.message_ids import get_uetr
+from tallystick.services.iso.messages.payment_log import log_payment
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate, InboundMessage
 from tallystick.services.iso.store import interbank_store
@@ -180,7 +181,9 @@ class EnvelopeReceiver:
             own_descriptor,
             [(item, parsed) for item, parsed in valid if _get_message_id(item) not in rejections],
         )
-        rejections |= conflicts | await self._resend_messages(sender.bank, batch)
+        rejections |= conflicts
+        _log_results(sender.bank, batch, rejections)
+        rejections |= await self._resend_messages(sender.bank, batch)
         newer_descriptor = (
             own_descriptor if envelope.sealing_key != own_descriptor.sealing_key else None
         )
@@ -319,6 +322,15 @@ class EnvelopeReceiver:
                 strict=True,
             )
         )
+
+
+def _log_results(bank: int, batch: Batch, rejections: dict[bytes, RejectedMessage]) -> None:
+    for payment in batch.payments:
+        if (rejection := rejections.get(payment.payment)) is None:
+            log_payment("incoming message accepted", payment.payment, bank=bank)
+        else:
+            event = "incoming message rejected" if rejection.code else "incoming message deferred"
+            log_payment(event, payment.payment, bank=bank, reason=rejection.code)
 
 
 def _insert_messages(

@@ -22,7 +22,8 @@ from tallystick.services.iso.messages.file_rejection import (
     NOT_ACCEPTED_REASON,
     FileRejection,
 )
-from tallystick.services.iso.messages.message_ids import response_message_id
+from tallystick.services.iso.messages.message_ids import get_uetr, response_message_id
+from tallystick.services.iso.messages.payment_log import log_file_rejection, log_status
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.store import message_store
@@ -49,6 +50,9 @@ class Reply:
     status: str
     number: str
     content: bytes
+    verdict: Verdict | None = None
+    """Set, with the UETR, if the response is a payment's own status."""
+    uetr: str | None = None
 
 
 class GatewayResponses:
@@ -242,10 +246,10 @@ class GatewayResponses:
                     del self._waiters[number]
 
     async def reject_file(
-        self, rejection: FileRejection, name: str, in_folder: bool = True
+        self, rejection: FileRejection, name: str, in_folder: bool = True, start: bytes = b""
     ) -> bytes:
         """Create and return the rejection of a whole file. `name` is the sender's name for the
-        file.
+        file, and `start` is the beginning of its content.
         """
         self._metrics.refused_files.inc()
         message_id = response_message_id(
@@ -271,6 +275,7 @@ class GatewayResponses:
                 message_id,
                 header,
             )
+        log_file_rejection(rejection.reason, message_id, start)
         if in_folder:
             await self._publish_rejection(message_id, content)
         return content
@@ -291,7 +296,9 @@ class GatewayResponses:
             detail = "warning" if verdict.is_warning else verdict.reason or ""
             message_id = response_message_id(row.key, verdict.status + detail)
             content = self._build_status_report(message, verdict, now, message_id)
-            replies.append(Reply(row, verdict.status, message_id, content))
+            replies.append(
+                Reply(row, verdict.status, message_id, content, verdict, get_uetr(message))
+            )
         return replies
 
     def _build_status_report(
@@ -333,9 +340,13 @@ class GatewayResponses:
         ]
 
     def _count_responses(self, replies: Sequence[Reply], stored: Sequence[OutboxEntry]) -> None:
-        statuses = {reply.number: reply.status for reply in replies}
-        for entry in stored:
-            self._metrics.responses.labels(statuses[entry.name]).inc()
+        """Count and log the responses that this instance was the first to store."""
+        replies_by_id = {reply.number: reply for reply in replies}
+        for reply in (replies_by_id[entry.name] for entry in stored):
+            self._metrics.responses.labels(reply.status).inc()
+            if reply.verdict is not None:
+                self._metrics.count_status(reply.verdict, reply.row.came_ms)
+                log_status(reply.row.key, reply.uetr, reply.verdict)
 
     def _notify_waiters(self, contents: Mapping[int, list[bytes]]) -> None:
         for number in contents.keys() & self._waiters.keys():

@@ -38,6 +38,7 @@ from tallystick.services.iso.intake.file_intake import (
 )
 from tallystick.services.iso.intake.open_files import WriterState, detect_writer
 from tallystick.services.iso.messages.file_rejection import FileRejection
+from tallystick.services.iso.messages.payment_log import FILE_START_BYTES
 
 SCAN_INTERVAL_S: Final = 0.02
 """Shortest pause between two scans of the folder."""
@@ -350,9 +351,15 @@ class Inbox:
                 "The file changed after it was read. Responses to its earlier content remain valid."
             )
             rejection = replace(rejection, sentence=f"{notice} {rejection.sentence}")
-        await self._responses.reject_file(rejection, _original_name(file))
-        log.warning("file rejected; see the admi.002 in `out` for its name")
+        start = await asyncio.to_thread(_read_start, file)
+        await self._responses.reject_file(rejection, _original_name(file), start=start)
         return True
+
+
+def _read_start(file: Path) -> bytes:
+    with suppress(OSError), file.open("rb") as stream:
+        return stream.read(FILE_START_BYTES)
+    return b""
 
 
 def _stat_file(file: Path) -> FileStamp | None:

@@ -8,7 +8,7 @@ from sqlalchemy import ColumnElement, Connection, Table, or_, select
 
 from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.status_writer import parse_status
+from tallystick.network.iso20022.status_writer import Status, parse_status
 from tallystick.network.iso20022.values import Account, Agent, Party
 from tallystick.services.books.database.payment_messages import (
     MessageKey,
@@ -101,22 +101,31 @@ def _search_token_condition(table: Table, tokens: tuple[bytes, ...]) -> ColumnEl
     return or_(*(table.c[name].in_(tokens) for name in SearchTokens._fields))
 
 
+def read_rejections(
+    connection: Connection, vault: Vault, rows: Collection[message_store.MessageRow]
+) -> dict[bytes, Status | None]:
+    """Return the status that each rejected message was answered with, by the message's key."""
+    responses = message_store.read_responses(connection, [row.number for row in rows])
+    return {
+        row.key: parse_status(vault.open(reply.people, reply.sealed, ANSWER_PURPOSE) or b"")
+        for row in rows
+        for reply in responses.get(row.number, ())
+        if reply.status == REJECTED
+    }
+
+
 def _read_rejected_messages(
     connection: Connection, vault: Vault, markers: Collection[PaymentKey]
 ) -> dict[PaymentKey, PaymentMessage]:
     """Return the message that each marker rejected, with the explanation that the sender got."""
     rows = list(message_store.find_messages(connection, {marker.id for marker in markers}).values())
-    responses = message_store.read_responses(connection, [row.number for row in rows])
+    statuses = read_rejections(connection, vault, rows)
     messages = decrypt_messages(vault, [(row.people, row.sealed) for row in rows])
     summaries = {}
     for row, message in zip(rows, messages, strict=True):
         if message is None or (summary := _summarize_message(message)) is None:
             continue
-        replies = [reply for reply in responses.get(row.number, ()) if reply.status == REJECTED]
-        document = None
-        if replies:
-            document = vault.open(replies[0].people, replies[0].sealed, ANSWER_PURPOSE)
-        status = None if document is None else parse_status(document)
+        status = statuses.get(row.key)
         summaries[row.key] = replace(summary, explanation=None if status is None else status.text)
     return {marker: summaries[marker.id] for marker in markers if marker.id in summaries}
 

@@ -1,5 +1,5 @@
-"""Tests that every metric and label used by an alert is exported by the node, books service, relay,
-ISO 20022 gateway or fraud service.
+"""Tests that every metric and label used by an alert or a dashboard is exported by the node, books
+service, relay, ISO 20022 gateway or fraud service.
 """
 
 import asyncio
@@ -7,11 +7,12 @@ import re
 import time
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
-from tallystick.cli.alerts.alert_rule import AlertRule
+from tallystick.cli.alerts.dashboards import DASHBOARDS
 from tallystick.cli.alerts.prometheus_config import ALERTS
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.node.api.dependencies import DEPENDENCIES
@@ -43,7 +44,11 @@ def metrics(tmp_path_factory: pytest.TempPathFactory) -> dict[str, set[str]]:
     create_network(NetworkPlan(folder, members=2, banks=2), 1_700_000_000_000)
     registry = CollectorRegistry()
     registry.register(RelayMeters(RelayStatus()))
-    registry.register(FraudProgress())
+    fraud = FraudProgress()
+    fraud.screening.lists = [
+        SimpleNamespace(is_name_list=True, bank=1, name="own", entries=1, age_ms=abs)
+    ]
+    registry.register(fraud)
     expiry_monitor = ExpiryMonitor(lambda: [Expiry(CredentialKind.TOKEN, "books", 1)])
     expiry_monitor.check()
     registry.register(expiry_monitor)
@@ -107,11 +112,16 @@ def collect_metric_labels(registry: CollectorRegistry) -> dict[str, set[str]]:
     return labels_by_metric
 
 
-@pytest.mark.parametrize("alarm", ALERTS, ids=lambda alarm: alarm.name)
-def test_alert_uses_only_exported_metrics_and_labels(
-    alarm: AlertRule, metrics: dict[str, set[str]]
+QUERIES = {alert.name: alert.expression for alert in ALERTS} | {
+    title: query for panels in DASHBOARDS.values() for title, _, query in panels
+}
+
+
+@pytest.mark.parametrize("query", QUERIES.values(), ids=QUERIES)
+def test_query_uses_only_exported_metrics_and_labels(
+    query: str, metrics: dict[str, set[str]]
 ) -> None:
-    selectors = re.findall(r"\b(up|tallystick_\w+|process_\w+)(?:\{([^}]*)\})?", alarm.expression)
+    selectors = re.findall(r"\b(up|tallystick_\w+|process_\w+)(?:\{([^}]*)\})?", query)
     assert selectors
     for name, matchers in selectors:
         assert name in metrics
@@ -119,7 +129,7 @@ def test_alert_uses_only_exported_metrics_and_labels(
         if name.startswith("tallystick_"):
             labels |= {
                 label
-                for group_by in re.findall(r"by \(([^)]*)\)", alarm.expression)
+                for group_by in re.findall(r"by \(([^)]*)\)", query)
                 for label in group_by.split(", ")
             }
-        assert labels <= metrics[name] | PROMETHEUS_LABELS
+        assert labels <= metrics[name] | PROMETHEUS_LABELS | {"le"}

@@ -32,6 +32,9 @@ HEALTHY_SERIES = {
     'up{tallystick="web3"}': "1",
     'up{tallystick="hub"}': "1",
     "tallystick_iso_oldest_seconds{}": "3600",
+    "tallystick_iso_ready{}": "1",
+    'tallystick_iso_rejections_total{node="hub",reason="AC03"}': "0+9x40",
+    'tallystick_iso_settlement_seconds_count{node="hub"}': "0+91x40",
     "tallystick_relay_publishes{}": "1",
     "tallystick_relay_lag_seconds{}": "2",
     'up{tallystick="fraud"}': "1",
@@ -148,6 +151,11 @@ TRIGGERS = {
     "MonitoringRulesInvalid": ("tallystick_fraud_rule_errors{}", "1"),
     "ScoresMissing": ('tallystick_scores_total{result="missing"}', "0+11x30"),
     "HubDown": ('up{tallystick="hub"}', "0"),
+    "GatewayNotReady": ("tallystick_iso_ready{}", "0"),
+    "GatewayRejectsPayments": (
+        'tallystick_iso_rejections_total{node="hub",reason="AC03"}',
+        "0+11x30",
+    ),
     "MessagesWait": ("tallystick_iso_oldest_seconds{}", "3601"),
     "ExpiresIn90Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(89 * DAY_S)),
     "ExpiresIn30Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(29 * DAY_S)),
@@ -299,4 +307,5 @@ def _build_promtool_case(alert_name: str, overrides: dict[str, str]) -> dict[str
 def _add_target_labels(series: str) -> str:
     """Return `series` with the labels that Prometheus adds."""
     name, _, labels = series.partition("{")
-    return f'{name}{{network="n",node="{name}",{labels}'.replace(",}", "}")
+    node = "" if "node=" in labels else f'node="{name}",'
+    return f'{name}{{network="n",{node}{labels}'.replace(",}", "}")

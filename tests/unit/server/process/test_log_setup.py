@@ -3,11 +3,16 @@
 import io
 import json
 import logging
+import re
 from datetime import UTC, datetime
 
 import pytest
 import structlog
+from sqlalchemy import create_engine
+from sqlalchemy.exc import DBAPIError
 
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.process.log_setup import CachedLogger, configure_logging
 
 
@@ -28,7 +33,41 @@ def test_library_record_includes_exception(log_output: io.StringIO) -> None:
     line = json.loads(log_output.getvalue())
     assert line.keys() == {"event", "node", "level", "timestamp", "exception"}
     assert (line["event"], line["level"]) == ("failed 2 times", "error")
-    assert "ValueError: why" in line["exception"]
+    assert line["exception"].endswith("\nValueError")
+
+
+def test_exception_has_its_causes_but_no_text_that_may_quote_a_payment(log_output) -> None:
+    def store(name: str, iban: str) -> None:
+        try:
+            with create_engine("sqlite://").connect() as connection:
+                connection.exec_driver_sql("INSERT INTO missing VALUES (?)", (name,))
+        except DBAPIError as error:
+            errors = [
+                FileNotFoundError(2, "No such file", f"{name}.xml"),
+                Refused(RejectReason.BAD_FIELD, iban),
+                OperationalError("the disk is full"),
+                KeyError(iban),
+            ]
+            errors[-1].__cause__ = error
+            raise ExceptionGroup(name, errors) from None
+
+    with pytest.raises(ExceptionGroup) as raised:
+        store("Achterberg", "DE89370400440532013000")
+    stack = raised.tb.tb_next  # without the line above
+    logging.getLogger("asyncio").error(
+        "Task failed\nfuture: %r", raised.value, exc_info=raised.value.with_traceback(stack)
+    )
+    assert not re.search("Achterberg|DE89", log_output.getvalue())
+    exception = json.loads(log_output.getvalue())["exception"]
+    for part in (
+        "in store",
+        "No such file",
+        "BAD_FIELD",
+        "the disk is full",
+        "KeyError",
+        "in exec_driver_sql",
+    ):
+        assert part in exception
 
 
 def test_cached_logger_follows_level_change(log_output: io.StringIO) -> None:

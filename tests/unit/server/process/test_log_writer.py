@@ -157,6 +157,6 @@ raise ValueError("in the end")
     )
     first, second = (json.loads(line) for line in result.stderr.splitlines())
     assert (first["event"], first["thread"], first["node"]) == ("not caught", "worker", "bank-a")
-    assert "ValueError: in a thread" in first["exception"]
-    assert "ValueError: in the end" in second["exception"]
+    assert first["exception"].endswith("in fail\nValueError")
+    assert second["exception"].endswith("in <module>\nValueError")
     assert result.returncode == 1

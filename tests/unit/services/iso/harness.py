@@ -97,7 +97,8 @@ class GatewayHarness:
         await self.database.write_durably(migrate_from_template)
         await self.database.write_durably(pair_with_key_database, self.vault)
         clock = lambda: self.now_ms  # noqa: E731
-        self.metrics = GatewayMetrics(CollectorRegistry(), self.database, clock)
+        self.registry = CollectorRegistry()
+        self.metrics = GatewayMetrics(self.registry, self.database, clock)
         writer = RespondingBank("BANKDEFF", None, None, None)
         self.outbox = Outbox(self.database, clock, self.folder if self.uses_folders else None)
         self.answers = GatewayResponses(
@@ -141,6 +142,14 @@ class GatewayHarness:
         """Process messages until none is due."""
         while rows := await self.database.read(message_store.read_due_messages, self.now_ms, 500):
             await self.worker._process_batch(rows)
+
+    def sum_metric(self, name: str, **labels: str) -> float:
+        samples = (sample for family in self.registry.collect() for sample in family.samples)
+        return sum(
+            sample.value
+            for sample in samples
+            if sample.name == name and labels.items() <= sample.labels.items()
+        )
 
     def read_statuses(self) -> dict[str, str]:
         """Map each UETR to its status in the response files."""

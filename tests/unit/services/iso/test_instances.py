@@ -105,6 +105,8 @@ async def test_frozen_instance_loses_its_claim_and_changes_nothing_when_it_resum
     await frozen.worker._process_batch([row])
     await frozen.database.write(message_store.delete_open_message, row)
     assert frozen.read_statuses() == {}
+    counters = "tallystick_iso_settlement_seconds_count", "tallystick_iso_rejections_total"
+    assert [sum(item.sum_metric(name) for item in instances) for name in counters] == [1, 0]
     assert b"ACSC" in (await frozen.answers.read_contents([row.number]))[0]
 
 

@@ -1,5 +1,6 @@
 """Payments without a UETR at the payee's gateway."""
 
+import json
 from datetime import UTC
 
 from sqlalchemy import update
@@ -72,7 +73,9 @@ async def test_recall_response_return_and_report_find_the_payment(fake_ledger, t
         assert f"<UETR>{get_uetr(payment)}</UETR><TxId>T-1</TxId>" in text
 
 
-async def test_payee_refuses_payment_that_it_has_received_with_a_uetr(fake_ledger, tmp_path):
+async def test_payee_refuses_payment_that_it_has_received_with_a_uetr(
+    fake_ledger, tmp_path, log_output
+):
     """The payer's gateway ran 0.3.0, which made no claims, and has lost its store since."""
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH, CEDAR) as (alder, birch, cedar):
         assert isinstance(await send_payment(fake_ledger, alder, make_message(uetr=UETR)), bytes)
@@ -82,6 +85,14 @@ async def test_payee_refuses_payment_that_it_has_received_with_a_uetr(fake_ledge
         await MessageIndexer(birch.database, birch.vault).index_missing()
         assert (await send_payment(fake_ledger, alder, make_message())).code == "AM05"
         assert isinstance(await send_payment(fake_ledger, cedar, make_message()), bytes)
+    lines = [json.loads(line) for line in log_output.getvalue().splitlines()]
+    derived_uetr = get_uetr(make_message())
+    assert [(line["event"], line["uetr"], line.get("reason")) for line in lines] == [
+        ("incoming message accepted", UETR, None),
+        ("incoming message deferred", derived_uetr, ""),
+        ("incoming message rejected", derived_uetr, "AM05"),
+        ("incoming message accepted", derived_uetr, None),
+    ]
 
 
 async def test_bank_that_predicts_a_txid_gets_no_recall_response_or_return(fake_ledger, tmp_path):
