@@ -94,6 +94,7 @@ nav:
       - operations/install.md
       - operations/run-a-node.md
       - operations/containers.md
+      - operations/kubernetes.md
       - operations/found-a-network.md
       - operations/join-a-network.md
       - operations/run-a-bank.md

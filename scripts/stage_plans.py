@@ -102,7 +102,13 @@ def plan_quick_run(pytest_args: Sequence[str], with_e2e: bool) -> Plan:
 
 
 def plan_services_run(pytest_args: Sequence[str]) -> Plan:
-    return Plan((build_pytest_stage("services", SERVICES, "tests/lifecycle", *pytest_args),))
+    return Plan(
+        (
+            build_pytest_stage(
+                "services", SERVICES, "tests/lifecycle", "tests/kubernetes", *pytest_args
+            ),
+        )
+    )
 
 
 def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, rotation: str | None) -> Plan:

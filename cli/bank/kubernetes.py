@@ -51,8 +51,8 @@ class KubernetesExport:
         books, fraud = load_books(self._folder.books_config), load_fraud(self._folder.fraud_config)
         if any(url.startswith("sqlite") for url in (books.database, books.people_keys)):
             raise OperationalError(
-                "pods cannot share SQLite; set `database` in bank.toml to a PostgreSQL URL, and run "
-                "`tallystick bank setup`"
+                "pods cannot share SQLite; `database` in bank.toml, and any `people_keys` in "
+                "books.toml, must be PostgreSQL URLs from the first `tallystick bank setup`"
             )
         if load_gateway(self._folder.gateway_config).deliver_to != "https":
             raise OperationalError(

@@ -1,0 +1,94 @@
+"""Founds two banks on PostgreSQL, stops their nodes, and runs `bank kubernetes` for each."""
+
+import json
+import shutil
+from dataclasses import dataclass
+from pathlib import Path
+
+from typer.testing import CliRunner
+
+from servers import postgres
+from servers.server_folder import ServerDirectory
+from servers.softhsm import MODULE, SoftHsm
+from tallystick import LocalSigner
+from tallystick.__main__ import app
+from tallystick.cli.founding.node_process import is_node_running
+from tallystick.testing import free_base_port
+from tests.e2e.ceremony import Ceremony, wait_until
+
+TERMS = {
+    "ordinary": "--validator alpha --bank beta:alpha --observer beta",
+    "confidential": "--operator alpha --bank beta",
+}
+SETTINGS = """\
+bic = "{bic}"
+gateway = "127.0.0.1:{gateway_port}"
+fraud_listen = "127.0.0.1:{fraud_port}"
+database = "{database}"
+hsm = "{hsm}"
+deliver_to = "https"
+asset = [{{ code = "EUR", per_payment = "100", per_day = "1000" }}]
+approvers = {{ Anna = "{0}" }}
+reviewers = {{ Carla = "{1}", Dev = "{2}" }}
+lists = {{ own = "own.csv" }}
+"""
+
+
+def run(*arguments, code=0) -> str:
+    result = CliRunner().invoke(app, list(map(str, arguments)), catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result.output
+
+
+@dataclass
+class ExportedBanks:
+    """`alpha` has the validator and key files. `beta` has an HSM, and an observer if the network is
+    ordinary.
+    """
+
+    root: Path
+    database_password: str
+
+    def out(self, name: str) -> Path:
+        return self.root / f"{name}-out"
+
+    def copy_folder(self, name: str, parent: Path) -> Path:
+        """Return a copy of a bank's folder that a test may change."""
+        folder = shutil.copytree(self.root / name, parent / name)
+        party = json.loads((folder / "party.json").read_text())
+        (folder / "party.json").write_text(json.dumps(party | {"working_directory": str(folder)}))
+        return folder
+
+
+def export_banks(root: Path, form: str, server: ServerDirectory, hsm: SoftHsm) -> ExportedBanks:
+    port = free_base_port(1)
+    url = postgres.start_primary(server, port)
+    postgres.Cluster(server, "primary", port).execute_sql("create database beta owner tallystick;")
+    token = f"pkcs11:token={form}?module-path={MODULE}&pin-source=file:{hsm.pin_file(form)}"
+    banks = {
+        "alpha": {"bic": "BANKDEFF", "database": url, "hsm": ""},
+        "beta": {"bic": "BANKFRPP", "database": url.replace("/books", "/beta"), "hsm": token},
+    }
+    ceremony = Ceremony(root)
+    try:
+        ceremony.countersign(tuple(banks), *TERMS[form].split(), "--governor=alpha", "--asset=EUR")
+        for name in banks:
+            ceremony.launch_in_new_process(name, 0)
+        ceremony.finish(*banks)
+        for name, settings in banks.items():
+            keys = [LocalSigner.generate().key.hex() for _ in range(3)]
+            port = free_base_port(2)
+            text = SETTINGS.format(*keys, **settings, gateway_port=port, fraud_port=port + 1)
+            (root / name / "bank.toml").write_text(text)
+            (root / name / "own.csv").write_text("id,schema,name,aliases\n1,Company,Drovenhal,\n")
+            run("bank", "setup", root / name, "--yes")
+        refusal = "bank", "kubernetes", root / "alpha", "--out", root / "early", "--move-node"
+        assert "is in use by process" in run(*refusal, code=1)
+    finally:
+        ceremony.stop_nodes()
+    wait_until(lambda: not any(map(is_node_running, root.glob("*/node/node.toml"))))
+    passwords = (server.folder / "pgpass").read_text()
+    exported = ExportedBanks(root, passwords.split()[0].rpartition(":")[2])
+    for name in banks:
+        run("bank", "kubernetes", root / name, "--out", exported.out(name), "--move-node")
+    return exported
