@@ -12,7 +12,7 @@ from tallystick.common.atomic_files import check_writable
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile
 
-NEXT_STEP: Final = "put the file back into the bank's folder and repeat `tallystick bank setup`"
+NEXT_STEP: Final = "put the file back, for `tallystick bank setup` or a waiting `network move`"
 
 
 def is_setup_file(file: Path) -> bool:

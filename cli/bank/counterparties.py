@@ -169,6 +169,20 @@ class Counterparties:
         missing = sorted(map(self._name, self._named - files.keys()))
         return CounterpartyPlan(changes, missing, len(files))
 
+    async def plan_moves(self) -> list[Change]:
+        """Plan only the files that give a known bank's gateway a new address."""
+        newest = await self._find_newest_files()
+        return [
+            Change(
+                f"{self._name(copy.gateway.bank)} has its gateway at {file.gateway.url}",
+                partial(self._import, file, copy),
+            )
+            for _, copy in self._read_files(self._context.folder.bank_files)
+            if (file := newest.get(copy.gateway.bank, copy)).gateway.url != copy.gateway.url
+            and (file.name, file.bic, file.settlement_account)
+            == (copy.name, copy.bic, copy.settlement_account)
+        ]
+
     async def _is_bic_listed_for_others(self, file: BankFile, previous: BankFile | None) -> bool:
         """Return whether the file would redirect a BIC that the directory has for another bank."""
         bank = ParticipantId(file.gateway.bank)

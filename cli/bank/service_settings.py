@@ -5,6 +5,7 @@ import re
 import tomllib
 from collections.abc import Mapping
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,6 +14,7 @@ from tallystick.cli.bank.ledger_plan import Account
 from tallystick.cli.bank.monitoring_setup import plan_monitoring
 from tallystick.cli.bank.role_keys import RoleKeys
 from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
+from tallystick.cli.founding.party_config import set_books_listed
 from tallystick.cli.onboarding.node_setup import select_listen_address
 from tallystick.cli.operator_support.settings_edits import (
     Values,
@@ -23,6 +25,7 @@ from tallystick.cli.operator_support.settings_edits import (
 from tallystick.common.address import HostPort
 from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.app.bootstrap import UNLISTED_BOOKS
 from tallystick.services.books.config import load_config as load_books
 
 SQLITE: Final = "sqlite:///"
@@ -37,7 +40,7 @@ _HEADER: Final = """\
 
 
 def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
-    """Return the change of books.toml, if any, and the database that it will name."""
+    """Return the changes for the books service, and the database that books.toml will name."""
     settings, path = context.settings, context.folder.books_config
     database = settings.database or _LAUNCH_VALUES["database"]
     if settings.database.startswith(SQLITE):
@@ -49,6 +52,9 @@ def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
         context.file.report("instance[1]", problem)
     written = context.state.settings.get(path.name, _LAUNCH_VALUES)
     changes, values = _plan_file(context, path, generated, written)
+    if path.with_name(UNLISTED_BOOKS).exists():
+        list_books = partial(set_books_listed, context.party, is_listed=True)
+        changes.append(Change("List the books service in network.json.", list_books))
     return changes, values.get("database", database)
 
 

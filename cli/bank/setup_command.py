@@ -116,7 +116,7 @@ def _show_result(
             f"{approval_file} must be signed by {setup.approval.describe_missing()}.",
             "Each runs this on any machine that has network.json and genesis.json:",
             f"  tallystick approval sign {approval_file.name} --network FOLDER --keystore KEY",
-            "Then put the file back, and repeat this command.",
+            "Then put the file back, and repeat this command unless it is waiting.",
         ]
     elif missing:
         lines.append(

@@ -200,6 +200,12 @@ class SetupRun:
         await self._warn_of_root_funds()
         return True
 
+    async def approve_moves(self, confirm: Callable[[list[str]], None]) -> None:
+        """Trust the other banks' gateways at their new addresses, unless `confirm` raises."""
+        changes = await self._counterparties.plan_moves()
+        confirm(_describe(changes))
+        await self._apply(changes)
+
     async def wait_for_banks(self, missing: list[str], timeout_s: float) -> list[str]:
         """Import the files of the `missing` banks as they arrive, and return those that did not."""
         deadline_s = time.monotonic() + timeout_s

@@ -22,7 +22,12 @@ from tallystick.cli.operator_support.output import EXIT_FAILED, CommandError, fa
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.node.storage.folder_contents import is_folder_unused
-from tallystick.services.books.app.bootstrap import NAME, BooksPlan, create_books_folder
+from tallystick.services.books.app.bootstrap import (
+    NAME,
+    UNLISTED_BOOKS,
+    BooksPlan,
+    create_books_folder,
+)
 from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.manifest import read_manifest
 from tallystick.services.books.backup.stores import open_backup_store
@@ -74,6 +79,8 @@ def run(
         print_result(as_json, document, f"{settings.name} runs; open {address}")
 
     settings = load_config(config)
+    if config.with_name(UNLISTED_BOOKS).exists():
+        fail("network.json does not list this service; repeat `network launch` with --books")
     exit_code = run_books(settings, config, follow, on_ready, GatewayMessages())
     raise typer.Exit(exit_code)
 

@@ -11,7 +11,7 @@ from tallystick.cli.founding.exchange import NETWORK_FILE, find_files_by_format,
 from tallystick.cli.founding.options import Exchange, Folder, PasswordFile, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
-from tallystick.cli.wallet_support.output import escape_controls
+from tallystick.cli.wallet_support.output import escape_controls, is_interactive
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
@@ -257,8 +257,8 @@ def launch(
     books: Annotated[
         bool | None,
         typer.Option(
-            help="Whether you run your books service. If so, which is the default, it is listed in "
-            "network.json, and payments with an id wait for it once the nodes have pruned."
+            help="Whether you will run your books service, and so list it in network.json. The "
+            "first launch asks, or assumes so without a terminal, with --json or --password-file."
         ),
     ] = None,
     timeout: Annotated[
@@ -278,7 +278,6 @@ def launch(
     from tallystick.cli.founding.bank_template import write_bank_template
     from tallystick.cli.founding.launch import Launch, Waiting
     from tallystick.cli.founding.node_process import is_node_running, needs_snapshot, start_node
-    from tallystick.cli.founding.party_config import set_books_listed
     from tallystick.cli.founding.party_folder import PartyFolder
 
     limit_logging_to_errors()
@@ -287,8 +286,7 @@ def launch(
         founding = _ensure_founder_config(party, exchange)
         if founding is not None and (start_only or from_snapshot):
             raise OperationalError("--start-only and --from-snapshot are not for founders")
-        if books is not None:
-            set_books_listed(party, is_listed=books)
+        _list_books(party, books, may_ask=is_interactive() and not (as_json or password_file))
         write_bank_template(party, exchange)
         if configure_only:
             _print_launch_result(party, None, as_json)
@@ -326,6 +324,19 @@ def _ensure_founder_config(party: "PartyFolder", exchange: Path | None) -> "Foun
     return founding
 
 
+def _list_books(party: "PartyFolder", is_listed: bool | None, *, may_ask: bool) -> None:
+    """Apply the operator's choice. A script that makes none keeps the books service listed."""
+    from tallystick.cli.founding.party_config import set_books_listed
+
+    marker = party.path / "books" / "launched"
+    if marker.parent.exists():
+        if is_listed is None and may_ask and not marker.exists():
+            is_listed = typer.confirm("Will you run your books service?", default=True, err=True)
+        if is_listed is not None:
+            set_books_listed(party, is_listed=is_listed)
+        marker.touch()
+
+
 def _report(message: str) -> None:
     typer.echo(escape_controls(message), err=True)
 
@@ -352,7 +363,6 @@ def _print_launch_result(
         lines.append(
             f"  books service     tallystick books run --config {quote(str(paths['books']))}"
         )
-        lines.append("                    (if you will not run it, launch with --no-books)")
     if (bank_file := party.path / "bank.toml").exists():
         lines.append(f"  your bank         fill in {bank_file}, then run: tallystick bank setup")
     print_result(as_json, {"folder": str(party.path), "level": level, **paths}, *lines)

@@ -4,7 +4,9 @@ of its node, its books service and its wallet commands.
 
 import json
 import shutil
+import socket
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -40,10 +42,12 @@ from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.party_descriptor import PartyDescriptor
 from tallystick.server.auth.tokens import BANK_SCOPES, Scope
+from tallystick.server.config import decode_text
 from tallystick.services.books.app.bootstrap import NAME as BOOKS
-from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
+from tallystick.services.books.app.bootstrap import UNLISTED_BOOKS, BooksPlan, create_books_folder
 
 _FOUNDING_FILE: Final = "founding.json"
+_BOOKS_CERTIFICATE: Final = "books/keys/tls.crt"
 
 Endpoint = Mapping[str, object]
 """An entry of network.json."""
@@ -142,18 +146,32 @@ def configure_party(
 
 
 def set_books_listed(folder: PartyFolder, *, is_listed: bool) -> None:
-    """Remove a party's books service from its network.json, or put it back."""
-    path, unlisted_path = folder.path / NETWORK_FILE, folder.path / "books" / "unlisted.json"
-    if not unlisted_path.parent.exists() or unlisted_path.exists() != is_listed:
+    """Remove a party's own books service from its network.json, or put it back.
+
+    A running service is never removed, because wallets would then detect duplicates only for two
+    days. `UNLISTED_BOOKS` keeps the entry meanwhile.
+    """
+    path, unlisted_path = folder.path / NETWORK_FILE, folder.path / "books" / UNLISTED_BOOKS
+    if not unlisted_path.parent.exists() or (is_listed and not unlisted_path.exists()):
         return
-    document = json.loads(path.read_bytes())
+    document = json.loads(decode_text(path.read_bytes()))
+    section = "books" if folder.node_config.exists() else "book_shards"
+    entries = document.setdefault(section, [])
+    own_entry = next((e for e in entries if e.get("certificate") == _BOOKS_CERTIFICATE), None)
+    if is_listed and own_entry is None:
+        address = HostPort(folder.settings.host or LOOPBACK, folder.settings.books_port)
+        entry = json.loads(unlisted_path.read_bytes()) | {"url": f"https://{address}"}
+        entry.pop("public_url", None)  # the party may have moved since
+        entries.append(localize_endpoint(entry))
+    elif not is_listed and own_entry is not None:
+        address = HostPort.parse(own_entry["url"].removeprefix("https://"))
+        with suppress(OSError), socket.create_connection((address.host, address.port), 5):
+            raise OperationalError(f"the books service is running at {address}; stop it first")
+        _write_json(unlisted_path, own_entry)
+        entries.remove(own_entry)
+    _write_json(path, document)
     if is_listed:
-        _write_json(path, document | json.loads(unlisted_path.read_bytes()))
         unlisted_path.unlink()
-    else:
-        entries = {key: document[key] for key in ("books", "book_shards") if key in document}
-        _write_json(unlisted_path, entries)
-        _write_json(path, document | {key: [] for key in entries})
 
 
 def _write_json(path: Path, document: Mapping[str, object]) -> None:
@@ -233,7 +251,7 @@ def _create_books(
     endpoint = create_books_folder(plan)
     write_output(books_dir / ISSUERS_FILE, render_issuer_tables(descriptor, is_own=True).encode())
     _extend_books_config(books_dir / "books.toml", [] if follows_feed else [descriptor.name], host)
-    return {**localize_endpoint(endpoint), "certificate": "books/keys/tls.crt"}
+    return {**localize_endpoint(endpoint), "certificate": _BOOKS_CERTIFICATE}
 
 
 def _extend_books_config(path: Path, node_names: Sequence[str], host: str) -> None:

@@ -1,6 +1,8 @@
 """The command `tallystick network move`."""
 
+import asyncio
 import re
+import time
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -8,6 +10,7 @@ import typer
 from msgspec.structs import replace
 
 from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
+from tallystick.cli.bank.setup_approval import SetupApproval
 from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE
 from tallystick.cli.founding.options import Folder, PasswordFile, exit_on_error
 from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
@@ -24,6 +27,7 @@ from tallystick.cli.site.files import (
     read_network_documents,
     write_network_document,
 )
+from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.network.transport.tls import spki_hash
@@ -31,8 +35,11 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_lock import is_folder_locked
 from tallystick.server.config import decode_text
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.change_file import read_toml
+from tallystick.wallet.errors import WalletError
 
+POLL_INTERVAL_S: Final = 2.0
 _GATEWAY_SETTING: Final = r"(?m)^[ \t]*gateway[ \t]*=[ \t]*[^\s#]+"
 _WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104  # only compared
 
@@ -42,13 +49,26 @@ def move(
     host: Annotated[str, typer.Option(help="The new address at which others reach you.")],
     yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
     password_file: PasswordFile = None,
+    timeout: Annotated[
+        float, typer.Option(min=0, help="Seconds to wait for your node and offline root keys.")
+    ] = 3_600,
 ) -> None:
     """Move your node, books service and gateway to a new address.
 
-    Run this on the machine that has the new address, or behind it. Your validator announces the
-    address, and stays connected before the others approve it. If your gateway moves, the command
-    ends like `bank setup`, because your root keys sign its descriptor.
+    Run this on the machine that has the new address, or behind it. Your root keys sign a gateway's
+    address. If they are offline, the command waits until setup-approval.json is signed. It exits
+    with 3 after the timeout, and continues if you repeat it.
     """
+    from tallystick.cli.bank.setup_command import EXIT_WAITING, set_up_bank
+
+    def publish_gateway() -> bool:
+        try:
+            set_up_bank(party.path, yes=yes, password_file=password_file, timeout=0)
+        except typer.Exit as result:
+            if result.exit_code not in (0, EXIT_WAITING):
+                raise
+        return not BankFolder(party.path).approval_file.exists()
+
     host = host.strip().strip("[]")
     with exit_on_error():
         check_node_address(host, 1, "--host")
@@ -57,27 +77,41 @@ def move(
         party = PartyFolder.load(folder)
         site = _Site(party, host)
         node_file = find_settings_file(party.path, "node")
-        has_gateway = site.move_gateway()
-        can_sign = has_gateway and (not node_file or is_folder_locked(load_config(node_file).data))
-    exit_code = 0
-    if can_sign:  # first, while network.json still leads to the running node
-        from tallystick.cli.bank.setup_command import set_up_bank
-
-        try:
-            set_up_bank(party.path, yes=yes, password_file=password_file, timeout=0)
-        except typer.Exit as result:
-            exit_code = result.exit_code
-    with exit_on_error():
+        is_published = not site.move_gateway()
+        has_tried = not node_file or is_folder_locked(load_config(node_file).data)
+        if has_tried and not is_published:  # first, while network.json leads to the running node
+            is_published = publish_gateway()
         site.move_servers(node_file)
-    typer.echo(f"{party.name} is now at {host}.")
-    if site.restarts:
-        typer.echo(f"To listen there, restart what is running of: {', '.join(site.restarts)}.")
-    if has_gateway and (exit_code or not can_sign):
-        typer.echo(
-            "Once the node runs, finish publishing the gateway with `tallystick bank setup`."
-        )
+        typer.echo(f"{party.name} is now at {host}.")
+        if site.restarts:
+            typer.echo(f"To listen there, restart what is running of: {', '.join(site.restarts)}.")
+        deadline_s, reported = time.monotonic() + timeout, ""
+        while not is_published:
+            if not (obstacle := asyncio.run(_find_obstacle(party, needs_signatures=has_tried))):
+                is_published, has_tried = publish_gateway(), True
+                continue
+            if obstacle != reported:
+                typer.echo(f"Waiting for {escape_controls(reported := obstacle)}", err=True)
+            if time.monotonic() >= deadline_s:
+                typer.echo("The gateway's address is unpublished; repeat this command.", err=True)
+                raise typer.Exit(EXIT_WAITING)
+            time.sleep(POLL_INTERVAL_S)
     typer.echo("The other parties approve the address with `tallystick network refresh`.")
-    raise typer.Exit(exit_code)
+
+
+async def _find_obstacle(party: PartyFolder, *, needs_signatures: bool) -> str:
+    """Return what publishing the gateway must wait for, or an empty string."""
+    file = BankFolder(party.path).approval_file
+    try:
+        async with Wallet(party.path, token=party.read_token(party.name)) as wallet:
+            if needs_signatures and file.exists():
+                approval = SetupApproval.read(file, wallet.digester)
+                if missing := approval.describe_missing():
+                    return f"{missing} to sign {file}."
+            await wallet.level()
+    except WalletError as error:  # the file may also be half copied
+        return f"your node or a valid approval file: {error.message}"
+    return ""
 
 
 class _Site:

@@ -1,9 +1,9 @@
-"""The command `tallystick network refresh`, which approves other validators' addresses."""
+"""The command `tallystick network refresh`, which approves other parties' addresses."""
 
 import asyncio
 import copy
 import ssl
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
@@ -11,6 +11,7 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
+from tallystick.cli.bank.layout import BankFolder
 from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE
 from tallystick.cli.founding.options import exit_on_error
 from tallystick.cli.onboarding.add_peer import add_peer, reload_node
@@ -59,11 +60,20 @@ def refresh(
     yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
     json: Json = False,
 ) -> None:
-    """Approve the validators' new addresses, in network.json and in your node.toml.
+    """Approve the new addresses of validators, and of other banks' gateways.
 
-    It takes the validator set from the ledger, and each address from a descriptor that the
-    validator has signed. Running nodes and services apply the changes.
+    It takes the validator set from the ledger, and each address from a descriptor or bank file that
+    its owner has signed. Running nodes and services apply the changes.
     """
+    approved: list[str] = []
+
+    def confirm(changes: list[str]) -> None:
+        if changes:
+            typer.echo("\n".join(map(escape_controls, changes)), err=json)
+            if not yes:
+                typer.confirm("Approve these changes?", abort=True, err=True)
+            approved.extend(changes)
+
     with exit_on_error():
         path = reader.network / NETWORK_FILE if reader.network.is_dir() else reader.network
         network = NetworkFile.load(path)
@@ -83,9 +93,7 @@ def refresh(
             lists_all = file.name == OPERATORS_FILE or (network.confidential and node is None)
             updates = _update_document(document, trust, descriptors, node, lists_all)
             changes += [f"{file}: {update}" for update in updates]
-        typer.echo("\n".join(map(escape_controls, changes)) or "Nothing has changed.", err=json)
-        if changes and not yes:
-            typer.confirm("Approve these changes?", abort=True, err=True)
+        confirm(changes)
         save_trust(network.genesis)  # so that no node can later present an earlier validator set
         for file, document in documents.items():
             if document != originals[file]:
@@ -94,8 +102,21 @@ def refresh(
             for card in cards:
                 add_peer(node, card, replace=True)
             reload_node(node)
+        if BankFolder(reader.folder).bank_files.exists():
+            asyncio.run(_approve_gateways(reader.folder, confirm))
+    if not approved:
+        typer.echo("Nothing has changed.", err=json)
     if json:
-        show_json({"epoch": trust.epoch, "changes": changes})
+        show_json({"epoch": trust.epoch, "changes": approved})
+
+
+async def _approve_gateways(folder: Path, confirm: Callable[[list[str]], None]) -> None:
+    from tallystick.cli.bank.setup_run import open_setup
+
+    async with open_setup(folder, None, lambda _: None) as setup:
+        await setup.approve_moves(confirm)
+        for warning in setup.context.warnings:
+            typer.echo(f"warning: {escape_controls(warning)}", err=True)
 
 
 def _build_via_entry(network: NetworkFile, via: str, key_hash: str) -> EndpointEntry:

@@ -17,6 +17,7 @@ import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import Mock
 from uuid import uuid4
 
 import pytest
@@ -358,6 +359,30 @@ def test_approver_signs_changes_of_the_settlement_account(banks) -> None:
         assert len(wallet.balance(account).keys) == 2
 
 
+def test_refresh_approves_a_moved_gateway_and_nothing_else(banks) -> None:
+    alpha, beta = banks
+    password = "--password-file", beta.root / "password"
+    refresh = "network", "refresh", "--network", alpha.folder, "--as=alpha", "--yes", "--json"
+    beta.edit('gateway = "127.0.0.1', 'gateway = "127.0.0.2')
+    beta.edit('"BANKFRPP"', '"BANKFRPP500"')
+    beta.set_up(*password)
+    assert json.loads(run(*refresh).stdout)["changes"] == []
+    beta.edit('"BANKFRPP500"', '"BANKFRPP"')
+    beta.set_up(*password)
+    (change,) = json.loads(run(*refresh).stdout)["changes"]
+    assert change.startswith("beta has its gateway at https://127.0.0.2:")
+    assert alpha.set_up("--dry-run")["plan"] == []
+
+
+def test_setup_lists_unlisted_books_again(banks) -> None:
+    alpha, _ = banks
+    listed = (alpha.folder / "network.json").read_text()
+    launch = "network", "launch", alpha.root / "exchange", "--folder", alpha.folder
+    run(*launch, "--configure-only", "--no-books")
+    assert alpha.set_up()["plan"] == ["List the books service in network.json."]
+    assert (alpha.folder / "network.json").read_text() == listed
+
+
 def test_offline_root_key_signs_a_new_reviewer_and_a_new_asset(banks) -> None:
     alpha, _ = banks
     root_key = unlock_root(alpha)
@@ -425,7 +450,9 @@ def test_file_cannot_claim_a_branch_of_another_banks_bic(banks, monkeypatch) -> 
     assert any("also has the BIC" in warning for warning in report["warnings"])
 
 
-def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(banks) -> None:
+def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(
+    banks, monkeypatch
+) -> None:
     alpha, _ = banks
     alpha.edit('banks = ["beta"]', 'banks = ["alpha"]')  # beta's file is contested
     alpha.set_up()
@@ -433,9 +460,12 @@ def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(ban
     assert {"gateway", "fraud", "hub", "eve"} < set(json.loads(rotation.stdout)["tokens"])
     assert alpha.set_up()["plan"] == []
 
-    run("network", "move", "--folder", alpha.folder, "--host", "192.0.2.10", "--yes", code=3)
-    alpha.sign_offline(*unlock_root(alpha))
-    alpha.set_up()
+    move = "network", "move", "--folder", alpha.folder, "--host", "192.0.2.10", "--yes"
+    assert "1 of the root keys to sign" in run(*move, "--timeout=0", code=3).output
+    assert "192.0.2.10" not in alpha.public_file.read_text()
+    sign = lambda _: alpha.sign_offline(*unlock_root(alpha))  # noqa: E731
+    monkeypatch.setattr("tallystick.cli.site.move.time", Mock(monotonic=lambda: 0, sleep=sign))
+    run(*move)
     assert "https://192.0.2.10:" in json.loads(alpha.public_file.read_text())["gateway"]["url"]
     assert load_gateway_config(alpha.folder / "iso/iso.toml").listen.startswith("0.0.0.0:")
     (node,) = json.loads((alpha.folder / "network.json").read_text())["endpoints"]

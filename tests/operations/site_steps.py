@@ -3,6 +3,7 @@
 import json
 import shutil
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
@@ -20,7 +21,7 @@ from tests.operations.operated_network import LATE_BANK, OperatedNetwork
 
 NEW_HOST = "127.0.0.2"
 NODE_CONFIG = "--config=node/node.toml"
-EXIT_WAITING, EXIT_UNREACHABLE = 3, 5
+EXIT_UNREACHABLE = 5
 
 
 class LateBank(ProductionBank):
@@ -116,18 +117,20 @@ def move_to_new_address(network: OperatedNetwork) -> None:
     """Move a validator, and bank-b's services. The other parties only approve."""
     bank, validator = network.production.bank_b, network.changing_validator
     move = "network", "move", "--folder=.", "--host", NEW_HOST, "--yes"
-    settings = network.read_settings()
-    bank.run(*move, exit_code=EXIT_WAITING)
-    if network.is_confidential:
-        validator.run(*move)
-    validator.signal(validator.name, signal.SIGTERM)
-    start_node(validator)
-    bank.safe.sign(bank.layout.approval_file)
-    bank.run("bank", "setup", "--yes")
+    settings, party_file = network.read_settings(), bank.folder / "party.json"
+    with ThreadPoolExecutor(1) as pool:
+        moving = pool.submit(bank.run, *move, f"--timeout={10 * BUSY_S}")
+        is_waiting = lambda: moving.done() or NEW_HOST in party_file.read_text()  # noqa: E731
+        wait_until(is_waiting, "bank-b has not moved", 4 * BUSY_S)
+        if network.is_confidential:
+            validator.run(*move)
+        validator.signal(validator.name, signal.SIGTERM)
+        start_node(validator)
+        bank.safe.sign(bank.layout.approval_file)
+        moving.result()
     assert network.list_changed_parties(settings) == {bank.name, validator.name}
     parties = network.consortium.parties.values()
     run_concurrently((party for party in parties if party is not validator), approve_addresses)
-    network.production.bank_a.run("bank", "setup", "--yes")
     network.check_payments()
     assert NEW_HOST in (network.production.central_bank.folder / "node/node.toml").read_text()
 

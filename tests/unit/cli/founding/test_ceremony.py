@@ -2,9 +2,11 @@
 
 import json
 import shutil
+import socket
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from coincurve import PublicKey
@@ -12,6 +14,7 @@ from msgspec.structs import replace
 from prometheus_client import CollectorRegistry
 from typer.testing import CliRunner, Result
 
+from tallystick.cli.books.commands import books_app
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.cli.founding import party_config
@@ -499,6 +502,12 @@ def test_founding_party_can_use_keys_in_hardware_token(tmp_path: Path, hsm: Any)
     assert not (tmp_path / "alpha" / "node" / "keys" / "vote.key").exists()
 
 
+@pytest.fixture
+def stopped_books(monkeypatch) -> None:
+    monkeypatch.setattr(socket, "create_connection", Mock(side_effect=ConnectionRefusedError))
+
+
+@pytest.mark.usefixtures("stopped_books")
 def test_launch_lists_books_only_if_they_run(configured_root: Path) -> None:
     path = configured_root / "alpha" / "network.json"
     listed = json.loads(path.read_bytes())
@@ -510,3 +519,27 @@ def test_launch_lists_books_only_if_they_run(configured_root: Path) -> None:
     require_success(configure(configured_root, "alpha", "--books"))
     assert json.loads(path.read_bytes()) == listed
     assert "service for central. " in describe_banks_without_books(settings)  # it has no node
+
+
+@pytest.mark.usefixtures("stopped_books")
+def test_first_launch_at_a_terminal_asks_about_books(root: Path, monkeypatch) -> None:
+    monkeypatch.setattr("tallystick.cli.founding.commands.is_interactive", lambda: True)
+    command = ["launch", str(root / "exchange"), f"--folder={root / 'alpha'}", "--configure-only"]
+    assert "Will you run" in require_success(CliRunner().invoke(network_app, command, "n\n")).output
+    assert "Will you run" not in require_success(run_network(*command)).output
+    assert NetworkFile.load(root / "alpha").books == ()
+    result = CliRunner().invoke(books_app, ["run", f"--config={root / 'alpha/books/books.toml'}"])
+    assert_refused(result, "does not list this service")
+
+
+def test_running_books_stay_listed(root: Path) -> None:
+    require_success(configure(root, "alpha"))
+    path = root / "alpha" / "network.json"
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        url = f"https://127.0.0.1:{server.getsockname()[1]}"
+        edit_json(path, lambda document: document["books"][0].update(url=url))
+        assert_refused(configure(root, "alpha", "--no-books"), "is running")
+    shared = {"name": "shared", "url": "https://127.0.0.1:1", "tls_key_hash": "00" * 32}
+    edit_json(path, lambda document: document["books"].append(shared))
+    require_success(configure(root, "alpha", "--no-books"))
+    assert json.loads(path.read_bytes())["books"] == [shared]
