@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 
 import msgspec
@@ -27,11 +28,20 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.messages import CatchUpMessage, EpochsResponse
 from tallystick.node.core.replica import Replica
 from tallystick.node.core.sync.ledger_reader import LedgerReader
+from tallystick.node.maintenance.export.exporter import Exporter
+from tallystick.node.maintenance.export.tables import utc_date
+from tallystick.node.maintenance.export.verifier import ExportVerifier
+from tallystick.node.maintenance.replay.block_export import export_blocks
+from tallystick.node.maintenance.replay.history import History as BlockHistory
 from tallystick.node.maintenance.verify.findings import Depth
+from tallystick.services.books.sync.exported_blocks import ExportedBlocks
+from tallystick.services.books.sync.node_history import NodeHistory
+from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.trust_file import save_trust
 from tests.sim.key_rotation import ROTATED_KEYS_FROM, follow_rotations
 from tests.unit.node.core.epoch_network import EpochNetwork, settle_transaction
+from tests.unit.node.maintenance.export.histories import MemoryBlockSource
 from tests.unit.node.maintenance.join.joiners import FakeSnapshotSources, run_join
 from tests.unit.node.maintenance.pruning import prune_node
 from tests.unit.node.maintenance.sample_ledgers import read_stored_rows, verify_rows
@@ -138,6 +148,7 @@ def history(request: pytest.FixtureRequest) -> History:
         network.rotate_next_validator()
         if epoch in (1, 64, 65, request.param):
             receipts[epoch] = network.make_receipt()
+    network.skip_day()  # which closes the last day for an export
     steps = [network.ledger.get_epoch_step(epoch + 1) for epoch in range(request.param)]
     return History(network, receipts, steps, members_record or b"")
 
@@ -302,3 +313,35 @@ def test_new_node_joins_pruned_network_and_serves_every_epoch_change(
     for ledger in (joined, network.ledger):
         served = iter_served_steps(LedgerReader(ledger))
         assert [step.header for step in served] == [step.header for step in history.steps]
+
+
+def open_blocks(history: History) -> BlockHistory:
+    blocks = BlockHistory(history.network.genesis)
+    blocks.add_ledger("node", history.network.ledger.store)
+    return blocks
+
+
+def test_audit_export_resumes_and_verifies_after_epoch_64(history: History, tmp_path: Path) -> None:
+    genesis = history.network.genesis
+    blocks = islice(open_blocks(history).blocks(1), history.network.ledger.height)
+    source = MemoryBlockSource([record for *_, record in blocks])
+    days = [utc_date(history.steps[epoch - 1].header.time_ms) for epoch in (65, 70)]
+    for day in days:
+        exporter = Exporter(tmp_path, genesis, source, day)
+        exporter.run()
+    assert exporter.resumed_at > history.steps[64].header.height
+    verifier = ExportVerifier(tmp_path, genesis, days[-1])
+    verifier.run()
+    assert verifier.verified[-1].last_height >= history.steps[69].header.height
+
+
+async def test_exported_blocks_fill_a_gap_across_epoch_64(history: History, tmp_path: Path) -> None:
+    first, last = history.steps[61].header.height, history.steps[68].header.height + 1
+    with (tmp_path / "blocks").open("w+b") as file:
+        export_blocks(open_blocks(history), first, last, file)
+        nodes = NodeSelector([ExportedBlocks(file, history.steps)])
+        source = NodeHistory(history.network.genesis, nodes)
+        ranges = await source.fetch_ranges(first, last, history.steps)
+    headers = [block.header for block_range in ranges for block in block_range.blocks]
+    assert [header.height for header in headers][: last - first + 1] == [*range(first, last + 1)]
+    assert {header.epoch for header in headers} == set(range(61, 70))

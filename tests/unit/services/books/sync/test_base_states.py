@@ -1,9 +1,10 @@
 """Books that start from a base state, or cross a gap, agree with books that have every block."""
 
+import asyncio
 import json
 import re
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -24,10 +25,14 @@ from tallystick.node.maintenance.replay.block_export import export_blocks
 from tallystick.node.maintenance.replay.history import History
 from tallystick.services.books.api.events import StreamSubscription, read_subscribed_events
 from tallystick.services.books.app.pages import PAGES
+from tallystick.services.books.backup.creation import create_backup
+from tallystick.services.books.backup.stores import open_backup_store
+from tallystick.services.books.database.cache.local_cache import QueryCache
 from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
+from tallystick.services.books.index import rebuild
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.decoded_transactions import decode_with_outcomes
@@ -42,6 +47,7 @@ from tallystick.services.books.payments.requests.queries import list_request_pay
 from tallystick.services.books.sync.exported_blocks import ExportedBlocks
 from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
+from tallystick.services.db.connections import open_database
 from tallystick.services.fraud.payment_source import fetch_payments_after
 from tallystick.services.fraud.score_recorder import (
     RecordedScoresLost,
@@ -57,8 +63,10 @@ from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
 from tests.books.base_states import PrunedNetwork, record_scenario
+from tests.books.keys import create_vault
 from tests.books.ledgers import ALDER
 from tests.books.page_client import PageClient, PagesHarness
+from tests.unit.services.books.installation import Installation
 from tests.unit.services.iso.statements import WRITER, ZONE, fetch_pages
 
 UNUSED_ID = bytes(range(32))
@@ -256,13 +264,20 @@ def test_false_base_state_is_refused(tmp_path: Path, bank: int | None, lie: Any)
         assert books.get(path, books.bank(alice)).status == 200
 
 
+def find_hidden_payment() -> Any:
+    """Return the outcome of Alice's last payment before the seizure."""
+    scenario = record_scenario()[0]
+    blocks = scenario.fake_ledger.blocks[get_height("seized") - 2 : 20 : -1]
+    outcomes = (OUTCOME.decode(leaf) for block in blocks for leaf in block.outcomes)
+    wanted = scenario.alice.account, Status.SETTLED
+    return next(outcome for outcome in outcomes if (outcome.account, outcome.status) == wanted)
+
+
 @FORMS
 def test_id_is_unused_only_if_no_gap_can_hide_it(tmp_path: Path, bank: int | None) -> None:
     scenario, height = record_scenario()[0], get_height("seized")
     old, new = scenario.alice, scenario.people[-2]
-    blocks = scenario.fake_ledger.blocks[height - 2 : 20 : -1]
-    outcomes = (OUTCOME.decode(leaf) for block in blocks for leaf in block.outcomes)
-    hidden = next(o for o in outcomes if (o.account, o.status) == (old.account, Status.SETTLED))
+    hidden = find_hidden_payment()
     with start_books(tmp_path, height, bank, 8) as (books, network):
 
         def look_up(holder: Any, id_: bytes) -> set[int]:
@@ -447,3 +462,83 @@ def test_statement_ignores_a_gap_before_the_first_funds(tmp_path: Path) -> None:
             statement = books.get(f"/v1/accounts/{id_.hex()}/statement?period=2026", token)
             assert statement.status == (503 if account.balances else 200), statement.body
     assert {bool(account.balances) for account in accounts.values()} == {True, False}
+
+
+async def ask_gateway(books: Books) -> tuple[str | None, ...]:
+    """Return the status of a hidden payment's id and of an unused one. None permits a payment."""
+    wallet = Mock(**{"used_ids.outcome_ever": AsyncMock(return_value=NoOutcome(Word.LEDGER))})
+    wallet.now_ms.return_value = record_scenario()[0].fake_ledger.now_ms
+    wallet.terms.max_validity_ms = books.genesis.parameters.max_validity_ms
+    check, hidden = DuplicateCheck(wallet, books), find_hidden_payment()
+    results = [await check._look_up_id(hidden.account, id_) for id_ in (hidden.id, UNUSED_ID)]
+    return tuple(result and result.verdict.status for result in results)
+
+
+@FORMS
+@pytest.mark.parametrize("before", [0, 8], ids=["base state", "gap"])
+@pytest.mark.rotating(one_in=8)
+def test_restored_books_keep_their_gap_and_fill_it(complete, tmp_path, url, bank, before) -> None:
+    height, site = get_height("seized"), Installation(url, tmp_path)
+    with start_books(tmp_path, height, bank, before, url) as (books, network):
+        network.restore_archives(height - 3)  # the gap is partly filled
+        filler = network.create_filler()
+        gaps = books.run(filler.store_missing_blocks())
+        views = read_views(books, bank, 0)
+        backup = create_backup(open_backup_store(url), books.vault.keys, tmp_path / "backups", None)
+        books.run(filler.accept_gaps(gaps, "an acceptance that the restore discards"))
+        assert books.run(ask_gateway(books.books))[1] is None
+    site.genesis, site.open_key_vault = books.books.genesis, lambda: closing(create_vault(tmp_path))
+    asyncio.run(site.restore(backup))
+    with EmptyBooks(tmp_path, books.fake_ledger, url=url, banks=books.banks) as books:
+        assert query(books, lambda snapshot: snapshot.gaps) == gaps
+        assert books.run(ask_gateway(books.books)) == ("PDNG", "PDNG")
+        books.run(rebuild_tables(books.database, books.books.genesis, lambda *_: None, 0))
+        assert read_views(books, bank, 0) == views
+        books.run(PrunedNetwork(books.books, 1, bank).create_filler().fill_gaps(0))
+        assert read_views(books, bank, 0) == read_views(complete[bank], bank, 0)
+        assert books.run(ask_gateway(books.books)) == ("ACSC", None)
+
+
+def list_notifications(snapshot: Any, after: LedgerPosition) -> tuple[list[str], LedgerPosition]:
+    notifier = Notifier(Reporter(None, ALDER, WRITER, ZONE), None)
+    files, until = notifier._build_next_batch(snapshot, after)
+    return [file.message_id for file in files], until
+
+
+@FORMS
+@pytest.mark.rotating(one_in=2)
+def test_two_instances_cross_and_fill_a_gap(complete, tmp_path, server, bank, monkeypatch) -> None:
+    """Both follow at once, as while a lease changes hands. One dies during the rebuild."""
+    url, height, banks = server.create_database(), get_height("seized"), (str(bank),) * bool(bank)
+    with EmptyBooks(tmp_path, record_scenario()[0].fake_ledger, url=url, banks=banks) as first:
+        first.books.cache = QueryCache()
+        instances = [first.books, Books(open_database(url), first.books.genesis, vault=first.vault)]
+        networks = [PrunedNetwork(books, height, bank) for books in instances]
+        first.run(index_first_blocks(PrunedNetwork(instances[1], 1, bank), 8))
+        sent, position = query(first, list_notifications, LedgerPosition(0, 0))
+
+        async def cross_and_fill() -> None:
+            await asyncio.gather(*(network.follow() for network in networks))
+            for books in instances:
+                assert await ask_gateway(books) == ("PDNG", "PDNG")
+                with pytest.raises(Refused, match="incomplete"):
+                    await books.run_query(list_notifications, position)
+            await asyncio.to_thread(read_views, first, bank, 0)  # fills the cache
+            for network in networks:
+                network.restore_archives(1)
+            await asyncio.gather(*(n.create_filler().store_missing_blocks() for n in networks))
+            with monkeypatch.context() as patch:
+                patch.setattr(rebuild, "activate_generation", Mock(side_effect=ConnectionError))
+                with pytest.raises((ConnectionError, OperationalError)):
+                    await rebuild_tables(first.database, first.books.genesis, lambda *_: None, 0)
+            assert (await ask_gateway(instances[0]))[0] == "PDNG"
+            await networks[1].create_filler().fill_gaps(0)
+            assert [await ask_gateway(books) for books in instances] == [("ACSC", None)] * 2
+
+        try:
+            first.run(cross_and_fill())
+        finally:
+            first.run(instances[1].database.close())
+        assert read_views(first, bank, 0) == read_views(complete[bank], bank, 0)
+        sent += query(first, list_notifications, position)[0]
+        assert sent == query(complete[bank], list_notifications, LedgerPosition(0, 0))[0] != []
