@@ -223,7 +223,7 @@ class NodeConfig:
     """
     assessment_outage_wait_s: int = 60
     """How long a payment waits for a fraud service that is down, if `if_missing` would hold or
-    reject it. 0 applies `if_missing` at once.
+    reject it. 0 applies `if_missing` immediately.
     """
     advertised_host: str = ""
     """The address at which others reach this validator, which it sends them in a signed descriptor.

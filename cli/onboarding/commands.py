@@ -228,7 +228,7 @@ def add_peer(
     config: Config,
     as_json: Json = False,
 ) -> None:
-    """Add another bank's node as a peer. A running node applies the change at once."""
+    """Add another bank's node as a peer. A running node applies the change immediately."""
     from tallystick.cli.onboarding.add_peer import add_peer as add_peer_to_config
     from tallystick.cli.onboarding.add_peer import reload_node
 

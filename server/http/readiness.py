@@ -1,7 +1,7 @@
 """Readiness checks and draining, shared by all servers.
 
 `/readyz` fails while a service cannot do its work. `/readyz?scope=instance` ignores the causes that
-lie in the ledger. Those affect all instances at once, so a load balancer that acted on them would
+concern the ledger. Those affect all instances, so a load balancer that acted on them would
 also cut off the requests that need no new block.
 
 The route is public, so a cause is a fixed text and the details go to the log.

@@ -416,7 +416,7 @@ class PostgresDatabase:
 
 
 async def _run_transaction(engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
-    """Run a transaction in its own task, so that cancelling the caller always succeeds at once.
+    """Run a transaction in its own task, so that cancelling the caller always succeeds.
 
     Otherwise the cleanup would wait for the server. If the connection were lost meanwhile, that
     error would replace the cancellation, and a retry loop would continue.

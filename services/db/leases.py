@@ -79,7 +79,7 @@ def read_clock_ms(connection: Connection) -> int:
 
 
 def create_lease_table(connection: Connection) -> None:
-    """Create the table if it is missing. Several processes may call this at once."""
+    """Create the table if it is missing. Several processes may call this concurrently."""
     if connection.dialect.name == "postgresql":
         connection.execute(select(func.pg_advisory_xact_lock(_CREATION_LOCK)))
     LEASES.create(connection, checkfirst=True)
@@ -168,7 +168,7 @@ class Lease:
         return self.is_held
 
     async def release(self) -> None:
-        """Let a standby take over at once. If the database is unavailable, the lease expires."""
+        """Let a standby take over now. If the database is unavailable, the lease expires."""
         self._held_until_s = -math.inf
         statement = update(LEASES).where(self._is_ours).values(expires_ms=0)
         if not self._is_first_attempt:

@@ -1,4 +1,4 @@
-"""Prometheus metrics of the gateway. Their labels reveal no more than the payment hub is told."""
+"""Prometheus metrics of the gateway. Their labels reveal no more than the payment hub receives."""
 
 from collections.abc import Callable
 from contextlib import suppress

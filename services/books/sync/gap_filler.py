@@ -165,7 +165,7 @@ class GapFiller:
                 continue
             # Another process may be filling the same gap, so take its progress from the database.
             current = next(
-                (each for each in await self._read_gaps() if each.last == gap.last), None
+                (other for other in await self._read_gaps() if other.last == gap.last), None
             )
             if current is None:
                 return

@@ -217,7 +217,7 @@ class InboundDelivery:
     ) -> int:
         """Add the messages that no other instance has added, and return their count.
 
-        A folder gets its files at once. Over HTTPS, screening ends when they are first offered.
+        A folder gets its files immediately. Over HTTPS, screening ends when they are first offered.
         """
         is_immediate = self._outbox.folder is not None
 

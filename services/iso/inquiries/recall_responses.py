@@ -50,7 +50,7 @@ def build_response_notices(
     notices = {}
     for payment in resolution.payments:
         ids, uetrs = payment.original.ids, list_uetrs(payment.original)
-        matches = ((uetr, _list_received(snapshot, own_bank, uetr)) for uetr in uetrs)
+        matches = ((uetr, _list_credits(snapshot, own_bank, uetr)) for uetr in uetrs)
         uetr, received = next((match for match in matches if match[1]), ("", []))
         if not received:
             name = f"UETR {ids.uetr}" if ids.uetr else f"TxId {ids.transaction} and no UETR"
@@ -67,9 +67,7 @@ def build_response_notices(
     return banks.pop(), list(notices.values())
 
 
-def _list_received(
-    snapshot: ReadSnapshot, own_bank: int, uetr: str
-) -> list[tuple[int, int, bytes]]:
+def _list_credits(snapshot: ReadSnapshot, own_bank: int, uetr: str) -> list[tuple[int, int, bytes]]:
     """Return the position, payer's bank and id of each payment received with a UETR."""
     return [
         (payment.position, payment.payer_bank, payment.id)

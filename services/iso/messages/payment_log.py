@@ -1,7 +1,7 @@
 """Logs what happens to each payment, under its id and UETR.
 
 Only codes and fixed texts are logged. The explanation of a rejection can quote the message, so it
-goes only to the sender. No line depends on a screening result beyond what the payment hub is told.
+goes only to the sender. No line depends on a screening result beyond what the payment hub receives.
 """
 
 import re

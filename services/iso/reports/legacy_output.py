@@ -28,7 +28,7 @@ async def take_over_output(database: Database, folder: Path, now_ms: int) -> Non
     """Import what an earlier release left in the store and in `folder`. Call it at startup."""
     position = await asyncio.to_thread(_recover_notifications, folder)
     folder_ids = await asyncio.to_thread(_identify_folders, folder)
-    await database.write_durably(_add_unpublished, folder_ids, now_ms)
+    await database.write_durably(_add_unpublished_files, folder_ids, now_ms)
     if position is not None:
         await database.write_durably(start_position, position)
 
@@ -42,7 +42,7 @@ def _identify_folders(folder: Path) -> dict[Kind, str]:
     }
 
 
-def _add_unpublished(connection: Connection, folder_ids: dict[Kind, str], now_ms: int) -> None:
+def _add_unpublished_files(connection: Connection, folder_ids: dict[Kind, str], now_ms: int) -> None:
     """Add what may not have been published. A final response or an incoming message that is no
     longer in its staging folder was published. Interim responses were never staged.
     """

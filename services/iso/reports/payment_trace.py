@@ -1,5 +1,5 @@
 """The timelines that `tallystick iso trace` prints: a payment's page, reduced to what the payment
-hub is told. The command needs no token, so it must not distinguish a sanctions hit.
+hub receives. The command needs no token, so it must not distinguish a sanctions hit.
 """
 
 from contextlib import suppress

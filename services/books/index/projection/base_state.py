@@ -74,7 +74,7 @@ class _BaseWriter:
         self._write_banks_and_assets()
         self._cache.initialize(connection)
         new_payments = self._end_missing_payments()
-        reserved = _sum_reserved(new_payments)
+        reserved = _sum_reservations(new_payments)
         # An older account comes first, so that it gets a key's Ethereum address.
         accounts = self._state.accounts
         for ids in iter_lookup_batches(sorted(accounts, key=lambda id_: accounts[id_].serial)):
@@ -214,7 +214,7 @@ class _BaseWriter:
 
     def _write_holdings(self) -> None:
         """Set each bank's total to its balances and reserved funds."""
-        cache, reserved = self._cache, _sum_reserved(self._state.payments)
+        cache, reserved = self._cache, _sum_reservations(self._state.payments)
         totals = Counter({key: -total for key, (_, total) in cache.holdings.items()})
         for id_, account in self._state.accounts.items():
             if cache.shard is None or account.bank in cache.shard:
@@ -226,7 +226,7 @@ class _BaseWriter:
         add_holdings(self._connection, self._tables, cache.holdings, changes)
 
 
-def _sum_reserved(payments: Sequence[BasePayment]) -> Counter[tuple[bytes, str]]:
+def _sum_reservations(payments: Sequence[BasePayment]) -> Counter[tuple[bytes, str]]:
     """Return the funds that these payments have reserved, by payer and asset."""
     reserved = Counter[tuple[bytes, str]]()
     for payment in payments:
