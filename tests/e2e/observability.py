@@ -26,7 +26,8 @@ def run_prometheus(bank: Path) -> Iterator[int]:
     """Run Prometheus on the files of `network alarms` in a bank's folder, and yield its port."""
     folder = bank / "alarms"
     log = folder / "prometheus.out"
-    command = ["prometheus", "--storage.tsdb.path=samples", "--web.listen-address=127.0.0.1:0"]
+    files = "--config.file=prometheus.yml", "--storage.tsdb.path=samples"
+    command = ["prometheus", *files, "--web.listen-address=127.0.0.1:0"]
     with log.open("w") as output, subprocess.Popen(command, cwd=folder, stderr=output) as server:
 
         def find_port() -> int:
