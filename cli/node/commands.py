@@ -187,6 +187,7 @@ def _run_node(
     """Run the validator or observer that `compose` builds, and exit with its exit code."""
     from tallystick.server.process.log_setup import LOG, configure_logging
     from tallystick.server.process.supervisor import run_process
+    from tallystick.server.process.trace_export import export_traces
 
     settings = load_node_settings(path)
     configure_logging(settings.name, settings.log_level)
@@ -211,7 +212,8 @@ def _run_node(
         output.write((json.dumps(document) if as_json else message) + "\n")
 
     try:
-        exit_code = run_process(build_node, on_ready)
+        with export_traces("node"):
+            exit_code = run_process(build_node, on_ready)
     except OperationalError as error:
         LOG.drain()
         fail(str(error))

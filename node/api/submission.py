@@ -14,6 +14,7 @@ from aiohttp import web
 from msgspec import Meta, Struct
 from pydantic import BaseModel, ValidationError
 
+from tallystick.common import tracing
 from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.proofs.receipts import strip_findings
 from tallystick.network.wire import bounds as wire_bounds
@@ -139,8 +140,13 @@ async def submit_transactions(request: web.Request) -> web.Response:
         with dependencies.quotas.request_bytes.reserve(principal.name, max(1, size)):
             body = await read_body(request)
     handle_submission = _handle_bulk_submission if is_bulk else _handle_json_submission
+    is_shared = tracing.is_shared_with_bank(principal.participant)
+    traceparent = request.headers.get(tracing.HEADER) if is_shared else None
     # The body stays in memory until the response is ready, which may take a minute.
-    with dependencies.quotas.request_bytes.reserve(principal.name, len(body)):
+    with (
+        tracing.trace_request("POST /v1/transactions", traceparent),
+        dependencies.quotas.request_bytes.reserve(principal.name, len(body)),
+    ):
         try:
             return await handle_submission(request, dependencies, principal, body)
         except Refused as error:

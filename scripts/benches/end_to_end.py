@@ -9,21 +9,27 @@ banks run and one after, because a shared machine's speed drifts.
 With --production, the banks are those of the production network: set up with `bank setup`, the
 payee on PostgreSQL and SoftHSM, and on validators that have pruned, which takes three minutes.
 
+With --tracing N, the banks run N times with tracing and N times without, in alternating order. The
+table shows what sampling 1 % of the payments costs.
+
 The run fails if a payment is lost, declined, reported twice or paid twice.
 """
 
 import argparse
 import asyncio
+import os
 import time
 from pathlib import Path
 from statistics import fmean
 from typing import Any
+from unittest.mock import patch
 
 import uvloop
 from rich.table import Table
 
 from benches import screened_network
 from benches.bank_pair import BankPair, run_minimal_banks, run_production_banks
+from benches.collector import run_collector
 from benches.measurement import percentile, run_concurrently, run_load
 from benches.payment_hubs import PaymentHubs, open_session
 from benches.runner import BenchParser, build_run_table, log_progress, run_and_report
@@ -37,6 +43,12 @@ CHANNELS = ("folder", "http")
 AMOUNT_MINOR = 125
 """The amount of each message that `build_transfer_xml` returns."""
 MEMORY_STEPS = 10
+TRACING_VARIABLES = {
+    "OTEL_TRACES_SAMPLER": "parentbased_traceidratio",
+    "OTEL_TRACES_SAMPLER_ARG": "0.01",
+    "TALLYSTICK_TRACE_BANKS": "*",
+    "TALLYSTICK_TRACE_VALIDATORS": "*",
+}
 
 
 async def measure_rate(hubs: PaymentHubs, channel: str, count: int, in_flight: int) -> float:
@@ -143,6 +155,38 @@ def measure_banks(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
         return result
 
 
+def measure_tracing(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    """Return each channel's rates and CPU costs with and without tracing, and their ratios."""
+    runs: dict[bool, list[dict[str, Any]]] = {False: [], True: []}
+    for number in range(2 * options.tracing):
+        is_traced = number % 4 in (1, 2)
+        with run_collector() as (url, exports):
+            variables = TRACING_VARIABLES | {"OTEL_EXPORTER_OTLP_ENDPOINT": url * is_traced}
+            with patch.dict(os.environ, variables):
+                runs[is_traced].append(measure_banks(folder / str(number), options))
+        if is_traced and not exports:
+            raise ScriptError("no span was exported; install the extra `tracing`, or pay more")
+    result: dict[str, Any] = {channel: {} for channel in CHANNELS}
+    for channel, figures in result.items():
+        for label, group in ("off", runs[False]), ("on", runs[True]):
+            figures[f"per_s_{label}"] = [run[channel]["per_s"] for run in group]
+            figures[f"cpu_{label}"] = [
+                round(sum(run[channel]["cpu_ms"].values()), 2) for run in group
+            ]
+        for name in ("per_s", "cpu"):
+            figures[name] = round(fmean(figures[f"{name}_on"]) / fmean(figures[f"{name}_off"]), 3)
+    return result
+
+
+def build_tracing_table(result: dict[str, Any]) -> Table:
+    rows = {
+        f"{label}, {column}": f"{{{name}{suffix}}}"
+        for name, label in (("per_s", "payments/s"), ("cpu", "CPU ms per payment"))
+        for suffix, column in (("_off", "off"), ("_on", "on"), ("", "on ÷ off"))
+    }
+    return build_run_table("Tracing at 1 %", {name: result[name] for name in CHANNELS}, rows)
+
+
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     result = {"confidential": options.confidential, "production": options.production}
     if options.memory:
@@ -191,6 +235,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_flag("--confidential", "use operators and feed books")
     parser.add_flag("--production", "run the banks as the reference deployment")
     parser.add_flag("--memory", "measure the gateways' memory over ten rounds instead")
+    parser.add_number("--tracing", 0, "measure the cost of tracing instead, in this many pairs")
     options = parser.parse_args(words)
     if options.production and options.members != len(OPERATORS):
         parser.error(f"the production network has {len(OPERATORS)} validators; omit --members")
@@ -199,5 +244,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
 
 def main(words: list[str]) -> int:
     options = parse_options(words)
+    if options.tracing:
+        return run_and_report(measure_tracing, build_tracing_table, options)
     render = build_memory_table if options.memory else build_table
     return run_and_report(run_benchmark, render, options)

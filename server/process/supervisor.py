@@ -32,6 +32,7 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.server.process.huge_pages import request_huge_pages
 from tallystick.server.process.log_setup import LOG, configure_logging
 from tallystick.server.process.sd_notify import notify_service_manager
+from tallystick.server.process.trace_export import export_traces
 
 EXIT_OK: Final = 0
 EXIT_DIED: Final = 1
@@ -282,14 +283,17 @@ def run_process(
 
 
 def run_service(
-    name: str, log_level: str, main: Callable[[], Coroutine[object, object, int | None]]
+    name: str,
+    log_level: str,
+    main: Callable[[], Coroutine[object, object, int | None]],
+    traced_as: str = "",
 ) -> int:
     """Set up logging, run `main` on uvloop, flush the log and return the exit code. A result of
-    None means success.
+    None means success. With `traced_as`, the process can export spans under that service name.
     """
     configure_logging(name, log_level)
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        with export_traces(traced_as), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
             return runner.run(main()) or EXIT_OK
     finally:
         LOG.drain()

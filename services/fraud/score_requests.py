@@ -7,6 +7,7 @@ clock is never read. Requests come from `validator_polling` and from `http`.
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
+from functools import partial
 from typing import Final, TypeAlias, cast
 
 from msgspec.structs import replace
@@ -25,6 +26,7 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.services.books.compliance.cases.pending_payments import BankPayment
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store import payment_traces
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.fraud.attestations import PaymentResults, ScoreAttester
 from tallystick.services.fraud.features import Features
@@ -185,6 +187,11 @@ class ScoreRequestHandler:
             deferred.update(raw_transactions)
             return []
         payments = decode_payments(raw_transactions, assess)
+        ids = (payment.id for _, payment in payments)
+        # The span has no duration, because a hit takes longer than a clear result.
+        payment_traces.record_step(
+            "assess payment", partial(payment_traces.load_traces, self._primary.database, ids)
+        )
         account_info = await self._load_accounts([payment for _, payment in payments], assess)
         local_payments = []
         for raw, payment in payments:

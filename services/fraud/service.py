@@ -103,7 +103,7 @@ def run_fraud(config: FraudConfig, signer: Signer | None, on_ready: Callable[[st
         async with open_screener(config, books) as screener:
             await serve_fraud(config, books, signer, on_ready, screener)
 
-    return run_service("fraud", config.log_level, main)
+    return run_service("fraud", config.log_level, main, "fraud")
 
 
 async def serve_fraud(

@@ -19,6 +19,7 @@ from typing import Final
 from aiohttp import web
 from prometheus_client import CollectorRegistry
 
+from tallystick.common import tracing
 from tallystick.network.iso20022.status_writer import parse_status
 from tallystick.network.proofs.uetr_ids import (
     MESSAGE_TYPES,
@@ -182,8 +183,16 @@ async def _submit_messages(request: web.Request) -> web.Response:
     it is known by then.
     """
     parts = _authorize_caller(request)
-    body = await request.read()
-    result = await parts.intake.ingest_request(body)
+    traceparent = request.headers.get(tracing.HEADER, "")
+    with tracing.trace_request("POST /v1/iso20022", traceparent) as traces:
+        parent = traces.get(tracing.REQUEST, traceparent)
+        return await _answer_messages(parts, await request.read(), parent)
+
+
+async def _answer_messages(
+    parts: GatewayApiDependencies, body: bytes, traceparent: str
+) -> web.Response:
+    result = await parts.intake.ingest_request(body, traceparent)
     if result.rejection is not None:
         refusal = await parts.answers.reject_file(
             result.rejection, "request", in_folder=False, start=body

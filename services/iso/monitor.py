@@ -11,6 +11,7 @@ import structlog
 from sqlalchemy import Connection
 
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.database.store import payment_traces
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.identity import LOOKUP_S, find_credential_error
 from tallystick.services.iso.intake.file_intake import ABANDONED_MS, Intake
@@ -97,6 +98,7 @@ class Monitor:
     def _check_store(self, connection: Connection) -> tuple[bool, bool]:
         """Delete abandoned files. Return whether the account is ours, and the outbox is full."""
         message_store.drop_abandoned_files(connection, self.now_ms() - ABANDONED_MS)
+        payment_traces.delete_old_traces(connection, self.now_ms())
         owner = store_ownership.owner(connection)
         is_full = outbox_store.has_more_entries_than(connection, UNACKNOWLEDGED_MAX, "out")
         return owner is None or owner.account == self.wallet.account, is_full

@@ -45,6 +45,7 @@ class OutboxMessage(BaseModel):
     id: str = Field(description="The same at every delivery. Use it to detect duplicates.")
     kind: Kind = Field(description="A response, another bank's message, or a notification.")
     document: str = Field(description="The ISO 20022 message, as XML.")
+    traceparent: str | None = Field(None, description="The W3C trace context, if it is traced.")
 
 
 class OutboxPage(BaseModel):
@@ -95,11 +96,21 @@ async def _fetch_messages(request: web.Request) -> OutboxPage:
     contents = await outbox.fetch(
         query.kind, query.limit, query.claim * 1_000, query.wait, is_stopping
     )
-    messages, size = [], 0
+    entries, size = [], 0
     for entry, content in contents.items():
-        messages.append(OutboxMessage(id=entry.id, kind=entry.kind, document=content.decode()))
+        entries.append(entry)
         if (size := size + len(content)) >= RESPONSE_BYTES_MAX:
             break
+    traces = await outbox.trace_delivery(entries)
+    messages = [
+        OutboxMessage(
+            id=entry.id,
+            kind=entry.kind,
+            document=contents[entry].decode(),
+            traceparent=traces.get(entry),
+        )
+        for entry in entries
+    ]
     return OutboxPage(messages=messages)
 
 

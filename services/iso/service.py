@@ -111,7 +111,7 @@ def run_gateway(config: IsoConfig, source: Path, on_ready: Callable[[str], None]
     async def main() -> None:
         await Supervisor().run_task(lambda _: _serve(config, source, on_ready))
 
-    return run_service("iso", config.log_level, main)
+    return run_service("iso", config.log_level, main, "gateway")
 
 
 def _limit_malloc_arenas() -> None:

@@ -14,8 +14,10 @@ from typing import Final, Protocol
 
 import structlog
 
+from tallystick.common import tracing
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.app.reader import sleep_unless_stopped
+from tallystick.services.books.database.store import payment_traces
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.responder import InquiryResults
@@ -328,6 +330,12 @@ class GatewayWorker:
                 await parts.database.write(message_store.reschedule, numbers, now_ms + delay_ms)
 
     async def _process_payments(self, payments: Mapping[int, PaymentWithRow]) -> None:
+        ids = (row.key for row, _ in payments.values())
+        traces = await payment_traces.load_traces(self._parts.database, ids)
+        with tracing.trace_payments("process payment", traces):
+            await self._pay_and_answer(payments)
+
+    async def _pay_and_answer(self, payments: Mapping[int, PaymentWithRow]) -> None:
         parts = self._parts
         unfinished = dict(payments)
         latest_statuses: StatusesByMessage = {}

@@ -6,6 +6,7 @@ The tests run in order, because each continues from the state that the previous 
 
 import asyncio
 import json
+import os
 import shutil
 import ssl
 import subprocess
@@ -16,6 +17,7 @@ import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
+from importlib.util import find_spec
 from pathlib import Path
 from unittest.mock import Mock
 from uuid import uuid4
@@ -23,6 +25,7 @@ from uuid import uuid4
 import pytest
 from typer.testing import CliRunner
 
+from benches.collector import run_collector
 from tallystick import BlockingWallet, LocalSigner, open_signer
 from tallystick.__main__ import app
 from tallystick.cli.bank import setup_run
@@ -36,6 +39,7 @@ from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tests.e2e.ceremony import Ceremony, wait_until
 from tests.e2e.gateway import build_message
+from tests.traces import HUB_SPAN_ID, TRACE_ID, TRACEPARENT, Collector, require_sdk
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -44,6 +48,20 @@ NEW_ASSET = """
 asset = [{ code = "CHF", issuer = "alpha", supply_cap = "1000000.00" }]
 limit = [{ asset = "CHF", tier = 3, one_payment = "100.00", in_24_hours = "100.00" }]
 """
+TRACE_PARENTS = {
+    ("gateway", "POST /v1/iso20022"): {"hub"},
+    ("gateway", "validate message"): {"POST /v1/iso20022"},
+    ("gateway", "process payment"): {"validate message"},
+    ("gateway", "send message"): {"process payment"},
+    ("gateway", "receive message"): {"send message"},
+    ("gateway", "submit payment"): {"process payment"},
+    ("node", "POST /v1/transactions"): {"submit payment"},
+    ("fraud", "assess payment"): {"validate message"},
+    ("books", "index payment"): {"validate message", "receive message"},
+    ("gateway", "deliver response"): {"validate message"},
+    ("gateway", "deliver message"): {"receive message"},
+}
+"""The parents of each span of a payment, by service and name."""
 
 
 def run(*arguments, code=0):
@@ -129,10 +147,27 @@ class Bank:
         except urllib.error.HTTPError as error:
             return error.code
 
+    def call(self, address: str, server: dict, token: str, body=None, **headers) -> bytes:
+        """Return the response of a server that has the certificate of a `network.json` entry."""
+        trust = ssl.create_default_context(cafile=self.folder / server["certificate"])
+        headers["Authorization"] = f"Bearer {(self.folder / 'tokens' / token).read_text().strip()}"
+        request = urllib.request.Request(address, body, headers)
+        try:
+            with urllib.request.urlopen(request, context=trust, timeout=60) as response:
+                return response.read()
+        except urllib.error.HTTPError as error:
+            return error.read()
+
+    def call_gateway(self, path: str, body=None, **headers) -> bytes:
+        (books,) = json.loads((self.folder / "network.json").read_text())["books"]
+        address = json.loads(self.public_file.read_text())["gateway"]["url"] + path
+        return self.call(address, books, "hub.jwt", body, **headers)
+
     @contextmanager
-    def running(self) -> Iterator[None]:
+    def running(self, **variables: str) -> Iterator[None]:
         command = [sys.executable, "-m", "tallystick", "bank", "run", str(self.folder), "--no-node"]
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        env = os.environ | variables
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=env) as process:
             try:
                 assert "ready" in process.stdout.readline()
                 yield
@@ -147,7 +182,13 @@ def unlock_root(bank: Bank) -> tuple[object, ...]:
 
 
 @pytest.fixture(scope="module")
-def banks(tmp_path_factory) -> Iterator[tuple[Bank, Bank]]:
+def collector() -> Iterator[Collector]:
+    with run_collector() as endpoint:
+        yield Collector(*endpoint)
+
+
+@pytest.fixture(scope="module")
+def banks(tmp_path_factory, collector) -> Iterator[tuple[Bank, Bank]]:
     root = tmp_path_factory.mktemp("banks")
     (root / "password").write_text("secret")
     alpha, beta = Bank(root, "alpha"), Bank(root, "beta")
@@ -158,8 +199,11 @@ def banks(tmp_path_factory) -> Iterator[tuple[Bank, Bank]]:
     terms = "--validator alpha --bank beta:alpha --observer beta --governor alpha"
     try:
         ceremony.countersign(("alpha", "beta"), *terms.split(), "--asset", "EUR")
-        for name in ceremony.founders:
-            ceremony.launch_in_new_process(name, 0)
+        with pytest.MonkeyPatch.context() as patch:  # the nodes accept only alpha's traces
+            for variable, value in (collector.variables | {"TALLYSTICK_TRACE_BANKS": "1"}).items():
+                patch.setenv(variable, value)
+            for name in ceremony.founders:
+                ceremony.launch_in_new_process(name, 0)
         ceremony.finish("alpha", "beta")
         alpha.fill_in("BANKDEFF")
         beta.fill_in("BANKFRPP")
@@ -306,7 +350,33 @@ def test_tokens_stay_revocable_after_the_state_file_is_lost(banks) -> None:
     assert json.loads(state_file.read_text())["token_ids"] == token_ids
 
 
-def test_daily_work_needs_no_root_key(banks) -> None:
+def send_traced_payment(alpha: Bank, beta: Bank, collector: Collector) -> None:
+    """Pay with a hub's trace headers, fetch the response, and wait for the last spans."""
+    for bank, trace_id in (beta, "02" * 16), (alpha, "01" * 16):
+        (node,) = json.loads((bank.folder / "network.json").read_text())["endpoints"]
+        headers = {
+            "Content-Type": "application/json",
+            "traceparent": TRACEPARENT.replace(TRACE_ID, trace_id),
+        }
+        address, token = f"{node['url']}/v1/transactions", f"{bank.name}.jwt"
+        assert b"BAD_REQUEST" in bank.call(address, node, token, b"{}", **headers)
+    uetr = str(uuid4())
+    headers = {"traceparent": TRACEPARENT, "tracestate": "hub=secret", "baggage": "key=secret"}
+    alpha.call_gateway("/v1/iso20022", build_message(uetr).encode(), **headers)
+
+    def is_answered_in_trace() -> bool:
+        messages = json.loads(alpha.call_gateway("/v1/iso20022/outbox?kind=out"))["messages"]
+        own = [item for item in messages if uetr in item["document"] and "ACSC" in item["document"]]
+        assert all(TRACE_ID in item["traceparent"] for item in own)
+        return bool(own)
+
+    wait_until(is_answered_in_trace)
+    for _, name in TRACE_PARENTS:
+        collector.wait_for(name, 1 + (name == "index payment"), TRACE_ID)
+    collector.wait_for("POST /v1/transactions", trace_id="01" * 16)
+
+
+def test_daily_work_needs_no_root_key(banks, collector) -> None:
     alpha, beta = banks
     shutil.move(alpha.folder / "wallets", alpha.root / "vault")
     as_alpha = "--network", alpha.folder, "--as"
@@ -322,10 +392,16 @@ def test_daily_work_needs_no_root_key(banks) -> None:
         assert response.exit_code in (0, 3), response.output
         return "ACSC" in response.output
 
-    with alpha.running(), beta.running():
+    sharing = {"TALLYSTICK_TRACE_BANKS": "1,2", "TALLYSTICK_TRACE_VALIDATORS": "alpha"}
+    variables = collector.variables | sharing
+    alpha.edit("\nmay_wait", '\ndeliver_to = "https"\nmay_wait', "iso/iso.toml")
+    with alpha.running(**variables), beta.running(**variables):
         message.write_text(build_message(str(uuid4())))
         wait_until(is_settled)
         wait_until(lambda: bool(list(beta.folder.glob("iso/messages/received/*.xml"))))
+        if find_spec("opentelemetry"):
+            send_traced_payment(alpha, beta, collector)
+        alpha.edit('\ndeliver_to = "https"', "", "iso/iso.toml")
 
         # Money that was paid to the root account by mistake needs the root key once.
         run(
@@ -345,6 +421,24 @@ def test_daily_work_needs_no_root_key(banks) -> None:
         alpha.edit('"Ben" = ', '# "Ben" = ')
         alpha.set_up(code=3)
         wait_until(lambda: alpha.request_status(token) == 401)
+
+
+def test_hub_trace_continues_through_every_service_of_both_banks(collector) -> None:
+    require_sdk()
+    all_spans = collector.list_spans()
+    spans = {span.id: span for span in all_spans if span.trace_id == TRACE_ID}
+    names = {HUB_SPAN_ID: "hub"} | {span.id: span.name for span in spans.values()}
+    parents: dict[tuple[str, str], set[str]] = {}
+    for span in spans.values():
+        key = span.service.removeprefix("tallystick-"), span.name
+        parents.setdefault(key, set()).add(names.get(span.parent_id, ""))
+    # A retry's parent may still have been open when the spans were read.
+    assert {key: found - {""} for key, found in parents.items()} == TRACE_PARENTS
+    assert {span.duration_ns for span in all_spans if span.name == "assess payment"} == {0}
+    assert not any(span.trace_id == "02" * 16 for span in all_spans)
+    attributes = {name for span in all_spans for name in span.attributes}
+    assert attributes == {"tallystick.payment.id", "error.type"}
+    assert b"secret" not in b"".join(collector.exports)
 
 
 def test_approver_signs_changes_of_the_settlement_account(banks) -> None:

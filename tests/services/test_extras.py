@@ -171,7 +171,12 @@ def pkcs11(installation: Installation, _: RunningNetwork) -> None:
 
 
 def tracing(installation: Installation, _: RunningNetwork) -> None:
-    installation.run_python("import opentelemetry.exporter.otlp.proto.http.trace_exporter")
+    installation.run_python(
+        "import os; os.environ['OTEL_TRACES_EXPORTER'] = 'otlp'\n"
+        "from tallystick.common.tracing import is_enabled\n"
+        "from tallystick.server.process.trace_export import export_traces\n"
+        "with export_traces('node'): assert is_enabled()\n"
+    )
 
 
 WEB3_PAYMENT = """

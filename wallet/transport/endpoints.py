@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from tallystick.common import tracing
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import OperationalError
 from tallystick.wallet.transport import request_ids
@@ -472,6 +473,10 @@ class Endpoints:
         caller to have reserved a connection already.
         """
         headers = {"Content-Type": content_type} if body is not None else {}
+        if tracing.is_enabled() and path.startswith("/v1/transactions") and body is not None:
+            entry = endpoint.entry
+            servers = entry.behind if isinstance(entry, Balancer) else (entry,)
+            headers |= tracing.build_validator_headers(server.name for server in servers)
 
         async def send_with_token() -> tuple[str, HttpAnswer]:
             try:

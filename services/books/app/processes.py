@@ -118,6 +118,7 @@ def run_follower(config: BooksConfig, config_path: Path, exit_on_stdin_close: bo
         config.name,
         config.log_level,
         lambda: Supervisor().run_task(follow_until_stopped, SHUTDOWN_TIMEOUT_S),
+        "books",
     )
 
 

@@ -18,11 +18,13 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import SQLAlchemyError
 
 from tallystick.common.clock import unix_ms
+from tallystick.common.tracing import Traces
 from tallystick.network.wire.errors import OperationalError, Refused, require_present
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import record_or_check_shard
+from tallystick.services.books.database.store import payment_traces
 from tallystick.services.books.database.store.migration_runner import check_migration_allowed
 from tallystick.services.books.database.tables import FORMAT
 from tallystick.services.books.index.block_store.block_ranges import (
@@ -368,13 +370,22 @@ class BlockFollower:
         wait_s = 0.0
         while True:
             batch = await collect_batch(queue, wait_s)
-            start_s = time.monotonic()
-            await self._database.write(
-                self._store_batch, batch, sum(fetched.block_range.payments for fetched in batch)
-            )
+            start_s, start_ns = time.monotonic(), time.time_ns()
+            payment_count = sum(fetched.block_range.payments for fetched in batch)
+            await self._database.write(self._store_batch, batch, payment_count)
+            if payment_count:
+                payment_traces.record_step(
+                    "index payment", partial(self._load_traces, batch), start_ns
+                )
             wait_s = min(BATCH_WAIT_S_MAX, BATCH_WAIT_FACTOR * (time.monotonic() - start_s))
             for _ in batch:
                 queue.task_done()
+
+    async def _load_traces(self, batch: Sequence[FetchedRange]) -> Traces:
+        first, last = batch[0].block_range.blocks[0], batch[-1].block_range.blocks[-1]
+        heights = first.header.height, last.header.height
+        books = Books(self._database, self._genesis)
+        return await books.run_query(payment_traces.read_block_traces, *heights)
 
     def _store_batch(
         self, connection: Connection, batch: Sequence[FetchedRange], payment_count: int

@@ -19,6 +19,7 @@ from typing import Final
 import structlog
 from sqlalchemy import Connection
 
+from tallystick.common import tracing
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.app.reader import sleep_unless_stopped
 from tallystick.services.db.connections import Database
@@ -110,6 +111,20 @@ class Outbox:
                 return messages
             await sleep_unless_stopped(FETCH_POLL_S, added)
 
+    async def trace_delivery(self, entries: Sequence[OutboxEntry]) -> dict[OutboxEntry, str]:
+        """Record that the hub gets these entries now, and return the traced ones' contexts."""
+        contexts: dict[OutboxEntry, str] = {}
+        if tracing.is_enabled() and (
+            entries := [item for item in entries if item.kind != "booked"]
+        ):
+            with suppress(OperationalError):
+                parents = await self._database.read(outbox_store.find_traces, entries)
+                for entry, (id_, parent) in parents.items():
+                    name = "deliver response" if entry.kind == "out" else "deliver message"
+                    with tracing.trace_payments(name, {id_: parent}, "PRODUCER") as traces:
+                        contexts[entry] = traces.get(id_, parent)
+        return contexts
+
     async def acknowledge(self, ids: Sequence[str]) -> int:
         """Delete entries and return their count. If the commit is lost, they are offered again."""
         return await self._database.write(outbox_store.delete_entries, ids) if ids else 0
@@ -188,6 +203,7 @@ class Outbox:
         await asyncio.to_thread(folder.publish_only, names, files, folder_id)
         await self.acknowledge([entry.id for entry in entries])
         self.has_folder_error = False
+        await self.trace_delivery(entries)
         return entries
 
     @asynccontextmanager

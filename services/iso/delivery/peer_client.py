@@ -7,6 +7,7 @@ environment and limits the size of responses.
 import asyncio
 import ssl
 import time
+from collections.abc import Sequence
 from typing import Final
 
 import aiohttp
@@ -45,7 +46,12 @@ class GatewayClient:
         self._contexts: dict[bytes, ssl.SSLContext] = {}
         self._latencies_s: dict[str, float] = {}
 
-    async def post_envelope(self, descriptor: GatewayDescriptor, envelope: bytes) -> bytes:
+    async def post_envelope(
+        self,
+        descriptor: GatewayDescriptor,
+        envelope: bytes,
+        headers: Sequence[tuple[str, str]] = (),
+    ) -> bytes:
         """Post an envelope and return the response body, raising `GatewayUnavailable` on any
         failure. The receiver stores a repeated envelope once, and gives the same response.
         """
@@ -55,7 +61,8 @@ class GatewayClient:
         try:
             for delay_s in (*HEDGE_DELAYS_S, REQUEST_TIMEOUT_S):
                 session = self._get_session(is_hedge=bool(tasks))
-                tasks.append(asyncio.create_task(self._post(session, descriptor, envelope)))
+                request = self._post(session, descriptor, envelope, headers)
+                tasks.append(asyncio.create_task(request))
                 timeout_s = delay_s * scale
                 running = [task for task in tasks if not task.done()]
                 await asyncio.wait(running, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
@@ -71,14 +78,18 @@ class GatewayClient:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _post(
-        self, session: aiohttp.ClientSession, descriptor: GatewayDescriptor, envelope: bytes
+        self,
+        session: aiohttp.ClientSession,
+        descriptor: GatewayDescriptor,
+        envelope: bytes,
+        headers: Sequence[tuple[str, str]],
     ) -> bytes:
         started_s = time.monotonic()
         try:
             async with session.post(
                 descriptor.url + PATH,
                 data=envelope,
-                headers={"Content-Type": CONTENT_TYPE},
+                headers=[("Content-Type", CONTENT_TYPE), *headers],
                 ssl=self._get_tls_context(descriptor.tls_key_hash),
                 allow_redirects=False,
             ) as response:

@@ -6,6 +6,7 @@ acknowledgement. A different message for the same payment is rejected, and the f
 """
 
 import asyncio
+import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -14,6 +15,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import structs
 from sqlalchemy import Connection
 
+from tallystick.common import tracing
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.iso20022.messages import Message
@@ -23,6 +25,7 @@ from tallystick.network.wire.errors import OperationalError, Refused, fail_invar
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store import payment_traces
 from tallystick.services.books.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
@@ -31,7 +34,7 @@ from tallystick.services.iso.delivery.account_check import Directory, find_accou
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.delivery.sender import InterbankSender
-from tallystick.services.iso.interbank import bounds
+from tallystick.services.iso.interbank import bounds, trace_header
 from tallystick.services.iso.interbank.envelope import (
     ANSWER,
     ENVELOPE,
@@ -125,8 +128,9 @@ class EnvelopeReceiver:
                 raise Refused(RejectReason.OVERSIZED, TOO_LARGE)
             async with self._read_slots, asyncio.timeout(READ_TIMEOUT_S):
                 body = await _read_body(request)
+            trace_lines = request.headers.getall(trace_header.HEADER, [])
             async with self._processing_slots:
-                response_body = await self.process_envelope(body)
+                response_body = await self.process_envelope(body, trace_lines)
         except TimeoutError:
             return problem(
                 RejectReason.NOT_READY,
@@ -138,7 +142,7 @@ class EnvelopeReceiver:
             return problem(RejectReason.NOT_READY, str(error))
         return web.Response(body=response_body, content_type="application/octet-stream")
 
-    async def process_envelope(self, body: bytes) -> bytes:
+    async def process_envelope(self, body: bytes, trace_lines: Sequence[str] = ()) -> bytes:
         """Validate an envelope, store the accepted messages durably, and return the encoded
         response.
 
@@ -146,6 +150,7 @@ class EnvelopeReceiver:
             Refused: The envelope is addressed to another bank, was not created by the gateway that
                 it names, or carries an outdated descriptor.
         """
+        start_ns = time.time_ns()
         envelope = await asyncio.to_thread(ENVELOPE.decode, body)
         own_descriptor = self._own.card
         if envelope.to != own_descriptor.bank:
@@ -176,6 +181,12 @@ class EnvelopeReceiver:
                 _get_message_id(item): build_rejection(_get_message_id(item), "", BACKLOG_FULL)
                 for item, _ in valid
             } | rejections
+        if tracing.is_enabled():
+            parents = trace_header.parse_trace_headers(sender.bank, batch, trace_lines)
+            parents = {id_: text for id_, text in parents.items() if id_ not in rejections}
+            await payment_traces.start_traces(
+                self._books.database, "receive message", parents, start_ns, sender.bank
+            )
         accepted, conflicts = await self._store_messages(
             sender,
             own_descriptor,

@@ -20,6 +20,7 @@ from typing import Final
 
 from msgspec import structs
 
+from tallystick.common import tracing
 from tallystick.network.iso20022.canonical_form import content_hash
 from tallystick.network.iso20022.message_commitment import SALT_BYTES, message_root
 from tallystick.network.iso20022.messages import Message, convert_to_base_version
@@ -46,6 +47,7 @@ from tallystick.services.iso.interbank.envelope import (
     is_valid_acknowledgement,
 )
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.services.iso.interbank.trace_header import build_trace_headers
 from tallystick.services.iso.interbank.travel_rule import find_missing_fields
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Side, State
@@ -244,7 +246,10 @@ class InterbankSender:
         envelope = await asyncio.to_thread(
             encrypt_and_sign_envelope, batch, own_descriptor, self._own.signing_key, descriptor
         )
-        response = ANSWER.decode(await self.client.post_envelope(descriptor, envelope))
+        ids = (payment.payment for payment in batch.payments)
+        with tracing.trace_call("send message", ids) as traces:
+            headers = build_trace_headers(bank, batch, traces)
+            response = ANSWER.decode(await self.client.post_envelope(descriptor, envelope, headers))
         if response.card is not None and response.card.bank == bank:
             await self._descriptors.store_received(response.card)
             descriptor = response.card

@@ -10,20 +10,22 @@ alone. Between instances, the unique key of a message decides which copy is the 
 """
 
 import asyncio
+import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime, tzinfo
-from functools import partial
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from secrets import randbits
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from sqlalchemy import Connection
 
+from tallystick.common import tracing
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.messages import Message, iter_messages
 from tallystick.network.proofs.uetr_ids import ids_for_uetr
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.database.store import payment_traces
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.intake.duplicates import (
     BadFile,
@@ -82,6 +84,11 @@ class IntakeResult:
     rejection: FileRejection | None = None
 
 
+class _SmallFile(NamedTuple):
+    messages: list[Message]
+    traceparent: str
+
+
 class Intake:
     """Validates and stores incoming files, one transaction at a time so that duplicates across
     files are detected.
@@ -117,9 +124,7 @@ class Intake:
         self._now_ms = now_ms
         self._zone = zone
         self._lock = asyncio.Lock()
-        self._requests = CallBatcher(
-            partial(self.ingest_small_files, delay_ms=reserve_ms), SMALL_FILES_MAX
-        )
+        self._requests = CallBatcher(self._ingest_requests, SMALL_FILES_MAX)
 
     async def begin(self) -> None:
         """At startup, delete the messages of abandoned files, and index the payment orders that
@@ -132,14 +137,20 @@ class Intake:
         )
         await index_legacy_orders(self._database, self._vault)
 
-    async def ingest_request(self, body: bytes) -> IntakeResult:
+    async def ingest_request(self, body: bytes, traceparent: str = "") -> IntakeResult:
         """Validate and store the messages of an HTTP request, together with concurrent ones."""
         if len(body) > SMALL_FILE_BYTES_MAX:
-            return await self.ingest_file([body], is_request=True)
-        return await self._requests.submit(body)
+            return await self.ingest_file([body], is_request=True, traceparent=traceparent)
+        return await self._requests.submit((body, traceparent))
+
+    def _ingest_requests(
+        self, requests: Sequence[tuple[bytes, str]]
+    ) -> AsyncGenerator[IntakeResult | Exception, None]:
+        bodies, traceparents = zip(*requests, strict=True)
+        return self.ingest_small_files(bodies, self._reserve_ms, traceparents)
 
     async def ingest_small_files(
-        self, contents: Sequence[bytes], delay_ms: int = 0
+        self, contents: Sequence[bytes], delay_ms: int = 0, traceparents: Sequence[str] = ()
     ) -> AsyncGenerator[IntakeResult | Exception, None]:
         """Validate and store files in order, and yield each one's result once it is durable.
 
@@ -148,7 +159,8 @@ class Intake:
         Raises:
             OperationalError: The store failed. No later file is stored, so the order is kept.
         """
-        for group in await asyncio.to_thread(list, _group_independent_files(contents)):
+        files = zip(contents, traceparents or repeat(""), strict=False)
+        for group in await asyncio.to_thread(list, _group_independent_files(files)):
             if isinstance(group, Exception):
                 yield _to_rejection_or_error(group)
             else:
@@ -156,7 +168,7 @@ class Intake:
                     yield result
 
     async def _ingest_group(
-        self, files: Sequence[Sequence[Message]], delay_ms: int
+        self, files: Sequence[_SmallFile], delay_ms: int
     ) -> Sequence[IntakeResult | Exception]:
         """Store files together. On failure, bisect the group to isolate the bad files."""
         try:
@@ -173,9 +185,7 @@ class Intake:
             *await self._ingest_group(files[middle:], delay_ms),
         ]
 
-    async def _store_group(
-        self, files: Sequence[Sequence[Message]], delay_ms: int
-    ) -> list[IntakeResult]:
+    async def _store_group(self, files: Sequence[_SmallFile], delay_ms: int) -> list[IntakeResult]:
         """Store and release all of these files in one transaction, or raise `BadFile`."""
         await self._begin_file()
 
@@ -186,13 +196,15 @@ class Intake:
             )
 
         legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
+        batch = [message for file in files for message in file.messages]
+        parents = (file.traceparent for file in files for _ in file.messages)
         resolved_rows, new_numbers = await self._store_batch(
-            list(chain(*files)), legacy, self._local_time(), insert
+            batch, legacy, self._local_time(), insert, parents
         )
         numbers = iter(new_numbers)
         results = []
         remaining_rows = iter(resolved_rows)
-        for messages in files:
+        for messages, _ in files:
             rows = list(islice(remaining_rows, len(messages)))
             own_numbers = [next(numbers) for row in rows if isinstance(row, NewMessage)]
             results.append(
@@ -200,7 +212,9 @@ class Intake:
             )
         return results
 
-    async def ingest_file(self, chunks: Iterable[bytes], is_request: bool = False) -> IntakeResult:
+    async def ingest_file(
+        self, chunks: Iterable[bytes], is_request: bool = False, traceparent: str = ""
+    ) -> IntakeResult:
         """Validate and store the messages of a file, which is given in chunks of any size.
 
         If the file is invalid, nothing is stored and `IntakeResult.rejection` gives the reason. Set
@@ -211,7 +225,7 @@ class Intake:
             result = IntakeResult()
             file = self._duplicates.own_file = randbits(62)
             try:
-                count = await self._store_messages(chunks, file, result)
+                count = await self._store_messages(chunks, file, result, traceparent)
                 if is_request:
                     result.numbers = await self._database.read(
                         message_store.read_file_row_numbers, file
@@ -243,7 +257,7 @@ class Intake:
         return datetime.fromtimestamp(self._now_ms() / 1_000, self._zone)
 
     async def _store_messages(
-        self, chunks: Iterable[bytes], file: int, result: IntakeResult
+        self, chunks: Iterable[bytes], file: int, result: IntakeResult, traceparent: str
     ) -> int:
         """Store a file's new messages without releasing them, and return their count."""
 
@@ -255,7 +269,9 @@ class Intake:
         legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
         now, total = self._local_time(), 0
         while batch := await asyncio.to_thread(list, islice(messages, MESSAGES_PER_TRANSACTION)):
-            resolved, count = await self._store_batch(batch, legacy, now, insert)
+            resolved, count = await self._store_batch(
+                batch, legacy, now, insert, repeat(traceparent)
+            )
             repeated = _list_duplicate_row_numbers(resolved)
             result.repeated += repeated[: REPEATED_MAX - len(result.repeated)]
             total += count
@@ -267,8 +283,10 @@ class Intake:
         legacy: LegacyOrders,
         now: datetime,
         insert: Callable[[Sequence[NewMessage]], Awaitable[T]],
+        traceparents: Iterable[str],
     ) -> tuple[Sequence[Resolved], T]:
         """Validate and encrypt messages, and insert those that are not duplicates."""
+        start_ns = time.time_ns()
         await self._validate_messages(batch, now)
         # A recall must not overtake a payment whose file another instance is reading.
         await self._duplicates.wait_for_other_files([*chain(*map(_list_referenced_ids, batch))])
@@ -282,6 +300,12 @@ class Intake:
         attempts_left = INSERT_ATTEMPTS_MAX
         while True:
             resolved = await self._duplicates.resolve(new_rows, batch)
+            if tracing.is_enabled() and attempts_left == INSERT_ATTEMPTS_MAX:
+                pairs = zip(resolved, traceparents, strict=False)
+                parents = {row.key: text for row, text in pairs if isinstance(row, NewMessage)}
+                await payment_traces.start_traces(
+                    self._database, "validate message", parents, start_ns
+                )
             try:
                 return resolved, await insert(
                     [row for row in resolved if isinstance(row, NewMessage)]
@@ -311,17 +335,17 @@ class Intake:
 
 
 def _group_independent_files(
-    contents: Sequence[bytes],
-) -> Iterator[list[list[Message]] | Exception]:
+    files: Iterable[tuple[bytes, str]],
+) -> Iterator[list[_SmallFile] | Exception]:
     """Parse files, and yield them in order: an error for an unreadable one, and otherwise groups
     that can share a transaction.
 
     A file that repeats or refers to a message of the group starts the next group, because it must
     find that message in the store.
     """
-    group: list[list[Message]] = []
+    group: list[_SmallFile] = []
     group_keys = set[bytes]()
-    for content in contents:
+    for content, traceparent in files:
         try:
             messages = list(add_file_summaries(iter_messages([content])))
             valid = [message for message in messages if not message.faults]
@@ -336,7 +360,7 @@ def _group_independent_files(
         if len(group_keys) >= MESSAGES_PER_TRANSACTION or not group_keys.isdisjoint(related_keys):
             yield group
             group, group_keys = [], set()
-        group.append(messages)
+        group.append(_SmallFile(messages, traceparent))
         group_keys |= keys
     if group:
         yield group

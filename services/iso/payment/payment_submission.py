@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from tallystick.common import tracing
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.db.connections import Database
@@ -58,8 +59,13 @@ class PaymentSubmitter:
         self, payments: Sequence[PaymentWithRow], report: Report, is_repeat: bool = False
     ) -> None:
         """Submit stored, signed payments, and report each outcome as soon as it is known."""
-        if not payments:
-            return
+        if payments:
+            with tracing.trace_call("submit payment", (row.key for row, _ in payments)):
+                await self._submit_and_report(payments, report, is_repeat)
+
+    async def _submit_and_report(
+        self, payments: Sequence[PaymentWithRow], report: Report, is_repeat: bool
+    ) -> None:
         signed = await asyncio.to_thread(self._decode_signed_payments, payments)
         outcomes: dict[int, ReceiptOutcome | WalletError] = {}
         task = asyncio.create_task(

@@ -4,15 +4,17 @@ Consumers select the rows that remain instead of following a cursor, because con
 commit their numbers out of order.
 """
 
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, Literal, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, delete, exists, func, select, update
 from sqlalchemy.dialects import postgresql, sqlite
 
-from tallystick.services.iso.store.interbank_store import State
+from tallystick.services.books.database.store import payment_traces
+from tallystick.services.iso.store.interbank_store import State, decode_key
 from tallystick.services.iso.store.interbank_tables import PASSED
-from tallystick.services.iso.store.tables import OUTBOX
+from tallystick.services.iso.store.tables import MESSAGES, OUTBOX
 from tallystick.services.personal_data.person_keys import batched
 
 Kind = Literal["out", "received", "booked"]
@@ -116,6 +118,31 @@ def delete_entries(connection: Connection, ids: Iterable[str]) -> int:
         connection.execute(statement.where(OUTBOX.c.id.in_(batch))).rowcount
         for batch in batched(ids)
     )
+
+
+def find_traces(
+    connection: Connection, entries: Sequence[OutboxEntry]
+) -> dict[OutboxEntry, tuple[bytes, str]]:
+    """Return the payment id and trace context of each response or incoming message that has one."""
+    responses = [entry for entry in entries if entry.kind == "out" and entry.sealed is None]
+    query = select(MESSAGES.c.number, MESSAGES.c.key)
+    ids = {
+        row.number: row.key
+        for numbers in batched(int.from_bytes(entry.source) for entry in responses)
+        for row in connection.execute(query.where(MESSAGES.c.number.in_(numbers)))
+    }
+    by_sender = defaultdict[int, dict[OutboxEntry, bytes]](dict)
+    for entry in responses:
+        by_sender[payment_traces.OWN_HUB][entry] = ids.get(int.from_bytes(entry.source), b"")
+    for entry in entries:
+        if entry.kind == "received":
+            key = decode_key(entry.source)
+            by_sender[key.bank][entry] = key.id
+    contexts: dict[OutboxEntry, tuple[bytes, str]] = {}
+    for sender, group in by_sender.items():
+        traces = payment_traces.read_traces(connection, group.values(), sender)
+        contexts |= {entry: (id_, traces[id_]) for entry, id_ in group.items() if id_ in traces}
+    return contexts
 
 
 def has_more_entries_than(connection: Connection, count: int, kind: Kind) -> bool:

@@ -27,6 +27,7 @@ from tallystick.services.books.database.store.migration_runner import (
     check_migration_allowed,
     migrate,
 )
+from tallystick.services.books.database.store.payment_traces import PAYMENT_TRACES
 from tallystick.services.books.database.store.tables import NOTES, STORE_METADATA
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.db.connections import open_database
@@ -36,7 +37,7 @@ from tallystick.services.personal_data.payee_directory import PAYEES
 from tallystick.services.personal_data.vault import open_vault
 from tests.books.ledgers import build_random_ledger
 
-KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS, CUSTOMER_PAYMENTS)
+KINDS = (NOTES, PASSED, PAYEES, MESSAGES, ANSWERS, CUSTOMER_PAYMENTS, PAYMENT_TRACES)
 """Tables from each package that adds some. Importing their modules registers them in `STORE`."""
 
 NOTE = {"account": bytes(20), "people": b"p", "sealed": b"asked twice", "written_ms": 1}

@@ -29,8 +29,8 @@ async def test_receiver_returns_same_message_root_after_crash(fake_ledger, tmp_p
         stored_responses = []
         original = birch.receiver.process_envelope
 
-        async def crash_after_receive(body):
-            stored_responses.append(await original(body))
+        async def crash_after_receive(*request):
+            stored_responses.append(await original(*request))
             raise SimulatedCrash
 
         monkeypatch.setattr(birch.receiver, "process_envelope", crash_after_receive)
