@@ -147,9 +147,8 @@ class Bank:
         except urllib.error.HTTPError as error:
             return error.code
 
-    def call(self, address: str, server: dict, token: str, body=None, **headers) -> bytes:
-        """Return the response of a server that has the certificate of a `network.json` entry."""
-        trust = ssl.create_default_context(cafile=self.folder / server["certificate"])
+    def call(self, address: str, certificate: Path, token: str, body=None, **headers) -> bytes:
+        trust = ssl.create_default_context(cafile=certificate)
         headers["Authorization"] = f"Bearer {(self.folder / 'tokens' / token).read_text().strip()}"
         request = urllib.request.Request(address, body, headers)
         try:
@@ -161,7 +160,7 @@ class Bank:
     def call_gateway(self, path: str, body=None, **headers) -> bytes:
         (books,) = json.loads((self.folder / "network.json").read_text())["books"]
         address = json.loads(self.public_file.read_text())["gateway"]["url"] + path
-        return self.call(address, books, "hub.jwt", body, **headers)
+        return self.call(address, self.folder / books["certificate"], "hub.jwt", body, **headers)
 
     @contextmanager
     def running(self, **variables: str) -> Iterator[None]:
@@ -352,14 +351,15 @@ def test_tokens_stay_revocable_after_the_state_file_is_lost(banks) -> None:
 
 def send_traced_payment(alpha: Bank, beta: Bank, collector: Collector) -> None:
     """Pay with a hub's trace headers, fetch the response, and wait for the last spans."""
+    (node,) = json.loads((alpha.folder / "network.json").read_text())["endpoints"]
+    certificate = alpha.folder / "node/tls.crt"
     for bank, trace_id in (beta, "02" * 16), (alpha, "01" * 16):
-        (node,) = json.loads((bank.folder / "network.json").read_text())["endpoints"]
         headers = {
             "Content-Type": "application/json",
             "traceparent": TRACEPARENT.replace(TRACE_ID, trace_id),
         }
         address, token = f"{node['url']}/v1/transactions", f"{bank.name}.jwt"
-        assert b"BAD_REQUEST" in bank.call(address, node, token, b"{}", **headers)
+        assert b"BAD_REQUEST" in bank.call(address, certificate, token, b"{}", **headers)
     uetr = str(uuid4())
     headers = {"traceparent": TRACEPARENT, "tracestate": "hub=secret", "baggage": "key=secret"}
     alpha.call_gateway("/v1/iso20022", build_message(uetr).encode(), **headers)

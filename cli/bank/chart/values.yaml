@@ -11,7 +11,7 @@ database:
   passwordSecret: ""  # an existing Secret; not needed if the URL has the password
   passwordKey: password
 
-otel: {}  # OTEL_* variables for every pod
+otel: {}  # OTEL_* and TALLYSTICK_TRACE_* variables for every pod
 antiAffinity: preferred  # `required` never puts two instances of a service on one machine
 drainDelaySeconds: 5
 
