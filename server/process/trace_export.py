@@ -85,18 +85,6 @@ def _start_sdk(service: str) -> Callable[[], None]:
             self.has_failed = result is SpanExportResult.FAILURE
             return result
 
-    def start_span(name: str, parent: str, kind: tracing.Kind, start_ns: int | None) -> Span:
-        context = propagator.extract({tracing.HEADER: parent}) if parent else Context()
-        return tracer.start_span(name, context, SpanKind[kind], start_time=start_ns)
-
-    def stop() -> None:
-        settings.start_span, settings.banks, settings.validators = None, frozenset(), frozenset()
-        wait_s = 0 if exporter.has_failed else FLUSH_S_MAX
-        # The SDK's own shutdown waits up to 30 seconds for the collector.
-        flush = threading.Thread(target=provider.shutdown, daemon=True)
-        flush.start()
-        flush.join(wait_s)
-
     banks = _read_list(BANKS_VARIABLE)
     if not all(bank == "*" or bank.isdecimal() for bank in banks):
         raise ValueError(f"{BANKS_VARIABLE} must be * or bank numbers, separated by commas")
@@ -110,6 +98,19 @@ def _start_sdk(service: str) -> Callable[[], None]:
     provider.add_span_processor(BatchSpanProcessor(exporter))
     tracer, propagator = provider.get_tracer(service), TraceContextTextMapPropagator()
     settings = tracing.SETTINGS
+
+    def start_span(name: str, parent: str, kind: tracing.Kind, start_ns: int | None) -> Span:
+        context = propagator.extract({tracing.HEADER: parent}) if parent else Context()
+        return tracer.start_span(name, context, SpanKind[kind], start_time=start_ns)
+
+    def stop() -> None:
+        settings.start_span, settings.banks, settings.validators = None, frozenset(), frozenset()
+        wait_s = 0 if exporter.has_failed else FLUSH_S_MAX
+        # The SDK's own shutdown waits up to 30 seconds for the collector.
+        flush = threading.Thread(target=provider.shutdown, daemon=True)
+        flush.start()
+        flush.join(wait_s)
+
     settings.start_span, settings.banks = start_span, banks
     settings.validators = _read_list(VALIDATORS_VARIABLE)
     log.info("tracing is on", sampler=provider.sampler.get_description())
