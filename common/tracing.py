@@ -103,8 +103,11 @@ def trace_payments(
     try:
         yield traces
     except Exception as error:
-        for span in spans.values():
-            _mark_failed(span, error)
+        for span in spans.values():  # The error's text may contain names, accounts or amounts.
+            from opentelemetry.trace import StatusCode
+
+            span.set_attribute("error.type", type(error).__name__)
+            span.set_status(StatusCode.ERROR)
         raise
     finally:
         _CURRENT.reset(token)
@@ -115,11 +118,3 @@ def trace_payments(
 def _format_traceparent(span: "Span") -> str:
     context = span.get_span_context()
     return f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}"
-
-
-def _mark_failed(span: "Span", error: Exception) -> None:
-    """Record the error's class. Its message may contain names, accounts or amounts."""
-    from opentelemetry.trace import StatusCode
-
-    span.set_attribute("error.type", type(error).__name__)
-    span.set_status(StatusCode.ERROR)

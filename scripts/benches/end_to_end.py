@@ -9,8 +9,7 @@ banks run and one after, because a shared machine's speed drifts.
 With --production, the banks are those of the production network: set up with `bank setup`, the
 payee on PostgreSQL and SoftHSM, and on validators that have pruned, which takes three minutes.
 
-With --tracing N, the banks run N times with tracing and N times without, in alternating order. The
-table shows what sampling 1 % of the payments costs.
+With --tracing N, the banks run N times with tracing and N times without, at 1 % sampling, in turn.
 
 The run fails if a payment is lost, declined, reported twice or paid twice.
 """
@@ -19,6 +18,8 @@ import argparse
 import asyncio
 import os
 import time
+from collections import defaultdict
+from itertools import cycle
 from pathlib import Path
 from statistics import fmean
 from typing import Any
@@ -29,7 +30,6 @@ from rich.table import Table
 
 from benches import screened_network
 from benches.bank_pair import BankPair, run_minimal_banks, run_production_banks
-from benches.collector import run_collector
 from benches.measurement import percentile, run_concurrently, run_load
 from benches.payment_hubs import PaymentHubs, open_session
 from benches.runner import BenchParser, build_run_table, log_progress, run_and_report
@@ -38,17 +38,14 @@ from benches.settlement import SINGLE_CONNECTIONS, throughput
 from localnet.network import ScriptError
 from localnet.process_usage import read_memory_mb
 from localnet.production import OPERATORS
+from tests.collector import run_collector
 
 CHANNELS = ("folder", "http")
 AMOUNT_MINOR = 125
 """The amount of each message that `build_transfer_xml` returns."""
 MEMORY_STEPS = 10
-TRACING_VARIABLES = {
-    "OTEL_TRACES_SAMPLER": "parentbased_traceidratio",
-    "OTEL_TRACES_SAMPLER_ARG": "0.01",
-    "TALLYSTICK_TRACE_BANKS": "*",
-    "TALLYSTICK_TRACE_VALIDATORS": "*",
-}
+SAMPLING = {"OTEL_TRACES_SAMPLER": "parentbased_traceidratio", "OTEL_TRACES_SAMPLER_ARG": "0.01"}
+SHARING = {"TALLYSTICK_TRACE_BANKS": "*", "TALLYSTICK_TRACE_VALIDATORS": "*"}
 
 
 async def measure_rate(hubs: PaymentHubs, channel: str, count: int, in_flight: int) -> float:
@@ -156,38 +153,24 @@ def measure_banks(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
 
 
 def measure_tracing(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
-    """Return each channel's rates and CPU costs with and without tracing, and their ratios."""
-    runs: dict[bool, list[dict[str, Any]]] = {False: [], True: []}
-    for number in range(2 * options.tracing):
-        is_traced = number % 4 in (1, 2)
-        with run_collector() as (url, exports):
-            variables = TRACING_VARIABLES | {"OTEL_EXPORTER_OTLP_ENDPOINT": url * is_traced}
-            with patch.dict(os.environ, variables):
-                runs[is_traced].append(measure_banks(folder / str(number), options))
-        if is_traced and not exports:
+    """Return each channel's rates and CPU costs with tracing off and on, and their ratios."""
+    figures: dict[str, Any] = defaultdict(lambda: {"off": [], "on": []})
+    for number, mode in zip(range(2 * options.tracing), cycle(("off", "on", "on", "off"))):
+        with run_collector() as (url, exports), patch.dict(os.environ, SAMPLING | SHARING):
+            os.environ["OTEL_EXPORTER_OTLP_ENDPOINT"] = url if mode == "on" else ""
+            for channel, run in measure_banks(folder / str(number), options).items():
+                figures[f"{channel}, payments/s"][mode].append(run["per_s"])
+                figures[f"{channel}, CPU ms"][mode].append(round(sum(run["cpu_ms"].values()), 2))
+        if mode == "on" and not exports:
             raise ScriptError("no span was exported; install the extra `tracing`, or pay more")
-    result: dict[str, Any] = {channel: {} for channel in CHANNELS}
-    for channel, figures in result.items():
-        for label, group in ("off", runs[False]), ("on", runs[True]):
-            figures[f"per_s_{label}"] = [run[channel]["per_s"] for run in group]
-            figures[f"cpu_{label}"] = [
-                round(sum(run[channel]["cpu_ms"].values()), 2) for run in group
-            ]
-        for name in ("per_s", "cpu"):
-            figures[name] = round(fmean(figures[f"{name}_on"]) / fmean(figures[f"{name}_off"]), 3)
-    return result
-
-
-def build_tracing_table(result: dict[str, Any]) -> Table:
-    rows = {
-        f"{label}, {column}": f"{{{name}{suffix}}}"
-        for name, label in (("per_s", "payments/s"), ("cpu", "CPU ms per payment"))
-        for suffix, column in (("_off", "off"), ("_on", "on"), ("", "on ÷ off"))
-    }
-    return build_run_table("Tracing at 1 %", {name: result[name] for name in CHANNELS}, rows)
+    for runs in figures.values():
+        runs["ratio"] = round(fmean(runs["on"]) / fmean(runs["off"]), 3)
+    return {"tracing": dict(figures)}
 
 
 def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
+    if options.tracing:
+        return measure_tracing(folder, options)
     result = {"confidential": options.confidential, "production": options.production}
     if options.memory:
         memory_mb = measure_banks(folder / "banks", options)
@@ -209,6 +192,9 @@ def build_memory_table(result: dict[str, Any]) -> Table:
 
 
 def build_table(result: dict[str, Any]) -> Table:
+    if "tracing" in result:
+        labels = {"off": "{off}", "on": "{on}", "on ÷ off": "{ratio}"}
+        return build_run_table("Tracing at 1 %", result["tracing"], labels)
     kind = "a confidential" if result["confidential"] else "an ordinary"
     rows = {
         "payments/s": "{per_s}",
@@ -244,7 +230,5 @@ def parse_options(words: list[str]) -> argparse.Namespace:
 
 def main(words: list[str]) -> int:
     options = parse_options(words)
-    if options.tracing:
-        return run_and_report(measure_tracing, build_tracing_table, options)
     render = build_memory_table if options.memory else build_table
     return run_and_report(run_benchmark, render, options)

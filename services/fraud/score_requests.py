@@ -7,7 +7,6 @@ clock is never read. Requests come from `validator_polling` and from `http`.
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Mapping, Sequence
-from functools import partial
 from typing import Final, TypeAlias, cast
 
 from msgspec.structs import replace
@@ -26,7 +25,7 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.services.books.compliance.cases.pending_payments import BankPayment
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store import payment_traces
+from tallystick.services.books.database.store.payment_traces import load_traces, record_step
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.fraud.attestations import PaymentResults, ScoreAttester
 from tallystick.services.fraud.features import Features
@@ -187,11 +186,7 @@ class ScoreRequestHandler:
             deferred.update(raw_transactions)
             return []
         payments = decode_payments(raw_transactions, assess)
-        ids = (payment.id for _, payment in payments)
-        # The span has no duration, because a hit takes longer than a clear result.
-        payment_traces.record_step(
-            "assess payment", partial(payment_traces.load_traces, self._primary.database, ids)
-        )
+        self._trace_assessment(payment.id for _, payment in payments)
         account_info = await self._load_accounts([payment for _, payment in payments], assess)
         local_payments = []
         for raw, payment in payments:
@@ -201,9 +196,8 @@ class ScoreRequestHandler:
                     outcome.add(raw)
             elif not payer.is_foreign:
                 local_payments.append(raw)
-        required_payments = {
-            raw_transactions[index] for index in required if 0 <= index < len(raw_transactions)
-        }
+        indexes = set(required)
+        required_payments = {raw for index, raw in enumerate(raw_transactions) if index in indexes}
         credential_by_raw = {
             raw: payee_credentials[index]
             for index, raw in enumerate(raw_transactions)
@@ -246,6 +240,10 @@ class ScoreRequestHandler:
             if time.monotonic() > deadline_s:
                 break
         return attestations
+
+    def _trace_assessment(self, ids: Iterable[bytes]) -> None:
+        """Record a span without a duration, because a hit takes longer than a clear result."""
+        record_step("assess payment", lambda: load_traces(self._primary.database, ids))
 
     async def _load_accounts(
         self, payments: Iterable[Outgoing], with_counterparties: bool

@@ -186,26 +186,21 @@ async def _submit_messages(request: web.Request) -> web.Response:
     traceparent = request.headers.get(tracing.HEADER, "")
     with tracing.trace_request("POST /v1/iso20022", traceparent) as traces:
         parent = traces.get(tracing.REQUEST, traceparent)
-        return await _answer_messages(parts, await request.read(), parent)
-
-
-async def _answer_messages(
-    parts: GatewayApiDependencies, body: bytes, traceparent: str
-) -> web.Response:
-    result = await parts.intake.ingest_request(body, traceparent)
-    if result.rejection is not None:
-        refusal = await parts.answers.reject_file(
-            result.rejection, "request", in_folder=False, start=body
-        )
-        return web.Response(status=422, body=refusal, content_type=XML)
-    parts.worker.wake(result.numbers)
-    deadline_s = time.monotonic() + parts.answer_s
-    if not result.repeated:  # the worker passes the responses on, so the store need not be read
-        timeout_s = min(FIRST_POLL_S, parts.answer_s)
-        if responses := await parts.answers.wait_for_final_responses(result.numbers, timeout_s):
-            return _xml_response(responses)
-    numbers = [*result.repeated, *result.numbers]
-    return _xml_response(await _await_responses(parts, numbers, deadline_s - time.monotonic()))
+        body = await request.read()
+        result = await parts.intake.ingest_request(body, parent)
+        if result.rejection is not None:
+            refusal = await parts.answers.reject_file(
+                result.rejection, "request", in_folder=False, start=body
+            )
+            return web.Response(status=422, body=refusal, content_type=XML)
+        parts.worker.wake(result.numbers)
+        deadline_s = time.monotonic() + parts.answer_s
+        if not result.repeated:  # the worker passes the responses on, which saves a read
+            timeout_s = min(FIRST_POLL_S, parts.answer_s)
+            if responses := await parts.answers.wait_for_final_responses(result.numbers, timeout_s):
+                return _xml_response(responses)
+        numbers = [*result.repeated, *result.numbers]
+        return _xml_response(await _await_responses(parts, numbers, deadline_s - time.monotonic()))
 
 
 @ROUTES.add(

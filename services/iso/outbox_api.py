@@ -96,21 +96,15 @@ async def _fetch_messages(request: web.Request) -> OutboxPage:
     contents = await outbox.fetch(
         query.kind, query.limit, query.claim * 1_000, query.wait, is_stopping
     )
-    entries, size = [], 0
+    traces = await outbox.trace_delivery(list(contents))
+    messages, size = [], 0
     for entry, content in contents.items():
-        entries.append(entry)
+        text, trace = content.decode(), traces.get(entry)
+        messages.append(
+            OutboxMessage(id=entry.id, kind=entry.kind, document=text, traceparent=trace)
+        )
         if (size := size + len(content)) >= RESPONSE_BYTES_MAX:
             break
-    traces = await outbox.trace_delivery(entries)
-    messages = [
-        OutboxMessage(
-            id=entry.id,
-            kind=entry.kind,
-            document=contents[entry].decode(),
-            traceparent=traces.get(entry),
-        )
-        for entry in entries
-    ]
     return OutboxPage(messages=messages)
 
 

@@ -4,7 +4,6 @@ Consumers select the rows that remain instead of following a cursor, because con
 commit their numbers out of order.
 """
 
-from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final, Literal, NamedTuple
 
@@ -124,20 +123,17 @@ def find_traces(
     connection: Connection, entries: Sequence[OutboxEntry]
 ) -> dict[OutboxEntry, tuple[bytes, str]]:
     """Return the payment id and trace context of each response or incoming message that has one."""
-    responses = [entry for entry in entries if entry.kind == "out" and entry.sealed is None]
-    query = select(MESSAGES.c.number, MESSAGES.c.key)
-    ids = {
-        row.number: row.key
-        for numbers in batched(int.from_bytes(entry.source) for entry in responses)
-        for row in connection.execute(query.where(MESSAGES.c.number.in_(numbers)))
-    }
-    by_sender = defaultdict[int, dict[OutboxEntry, bytes]](dict)
-    for entry in responses:
-        by_sender[payment_traces.OWN_HUB][entry] = ids.get(int.from_bytes(entry.source), b"")
+    numbers = {item: int.from_bytes(item.source) for item in entries if item.kind == "out"}
+    numbers = {item: number for item, number in numbers.items() if item.sealed is None}
+    query = select(MESSAGES.c.number, MESSAGES.c.key).where(
+        MESSAGES.c.number.in_([*numbers.values()])
+    )
+    ids = {row.number: row.key for row in connection.execute(query)} if numbers else {}
+    by_sender = {payment_traces.OWN_HUB: {item: ids.get(numbers[item], b"") for item in numbers}}
     for entry in entries:
         if entry.kind == "received":
             key = decode_key(entry.source)
-            by_sender[key.bank][entry] = key.id
+            by_sender.setdefault(key.bank, {})[entry] = key.id
     contexts: dict[OutboxEntry, tuple[bytes, str]] = {}
     for sender, group in by_sender.items():
         traces = payment_traces.read_traces(connection, group.values(), sender)
