@@ -37,7 +37,9 @@ class Cluster:
         seed: int,
         parameters: Parameters,
         changes: tuple[MemberChange, ...] = (),
+        payment_every_ms: int = PAYMENT_EVERY_MS,
     ) -> None:
+        self._payment_every_ms = payment_every_ms
         clocks = dict.fromkeys(range(SPARE + 1), 0)
         plan = replace(
             build_plan(seed, engine),
@@ -127,4 +129,4 @@ class Cluster:
         names = [name for name in self.validators if name not in self.avoided]
         host = self.world.get_host(names[len(self.payments) % len(names)])
         self.world.submit(host, (self._simulation.clients.make_issue(),), Wait.FINAL, on_reply)
-        self.world.schedule(PAYMENT_EVERY_MS, self._submit_payment)
+        self.world.schedule(self._payment_every_ms, self._submit_payment)
