@@ -75,6 +75,14 @@ def start_other_banks() -> "LocalNetwork":  # noqa: F821  # imported where it is
     return network
 
 
+def read_node_logs(network: "LocalNetwork") -> str:  # noqa: F821
+    """Return the end of every node's log, because the logs disappear with the test's overlays."""
+    command = ["journalctl", "-u", "tallystick-bank-e"]
+    logs = {"bank-e": subprocess.run(command, capture_output=True, text=True, check=False).stdout}
+    logs |= {name: child.log.read_text() for name, child in network.running.items()}
+    return "\n".join(f"{name}:\n{log[-4_000:]}" for name, log in logs.items())
+
+
 def bring_up_loopback() -> None:
     """Bring up the loopback interface in a new network namespace."""
     up_and_running = 0x41
@@ -113,7 +121,9 @@ def run_join_steps() -> None:
             time.monotonic() + 180,
         )
         while (status := subprocess.run(command, capture_output=True, check=False)).returncode:
-            assert time.monotonic() < deadline, f"it does not vote: {status.stdout + status.stderr}"
+            assert time.monotonic() < deadline, (
+                f"bank-e is not ready: {status.stdout + status.stderr}\n{read_node_logs(network)}"
+            )
             time.sleep(0.5)
         assert "ready" in run_step("new bank: see", WORK_DIR)
         shutil.copy(network.folder / "tokens" / "operator.jwt", WORK_DIR)
