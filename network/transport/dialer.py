@@ -25,7 +25,12 @@ from tallystick.network.wire import bounds
 
 PATH = "/peer"
 DIAL_SECONDS_MAX = 3.0
-"""The timeout for TCP, TLS and the WebSocket upgrade together. Healthy nodes take about 7 ms."""
+"""The timeout for TCP and TLS, which detects an unreachable peer. Healthy nodes take about 7 ms."""
+
+UPGRADE_SECONDS_MAX = 6.0
+"""The further time for the WebSocket upgrade. A peer that has completed TLS is alive, and if it is
+overloaded, abandoning the dial would only cost it another handshake.
+"""
 
 
 async def connect(
@@ -34,9 +39,13 @@ async def connect(
     port: int,
     path: str = PATH,
     message_bytes_max: int = bounds.FRAME_BYTES_MAX,
+    upgrade_s: float = 0.0,
 ) -> ClientWebSocketResponse[bool]:
-    """Open a WebSocket to `host` and `port`. Raises `ClientError`, `OSError` or `TimeoutError`."""
-    async with asyncio.timeout(DIAL_SECONDS_MAX):
+    """Open a WebSocket to `host` and `port`. Raises `ClientError`, `OSError` or `TimeoutError`.
+
+    `upgrade_s` extends the whole dial, while `session` still limits TCP and TLS.
+    """
+    async with asyncio.timeout(DIAL_SECONDS_MAX + upgrade_s):
         return await session.ws_connect(
             f"wss://{HostPort(host, port)}{path}",
             max_msg_size=message_bytes_max + 1,
@@ -59,6 +68,8 @@ def explain_dial_error(error: Exception) -> str:
             return "the peer still has an earlier connection to this node"
         if error.status == web.HTTPGone.status_code:
             return "the peer rejected this node's key because it is no longer in the validator set"
+    if isinstance(error, TimeoutError):
+        return "the connection timed out; the peer is unreachable, or a node is overloaded"
     if isinstance(error, ClientSSLError):
         return f"the peer's certificate does not match the configured one ({detail})"
     never_connected = isinstance(error, ClientConnectorError)

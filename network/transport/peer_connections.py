@@ -51,7 +51,13 @@ from tallystick.network.transport.connection import (
     close_socket,
     exchange_hellos,
 )
-from tallystick.network.transport.dialer import DIAL_SECONDS_MAX, PATH, connect, explain_dial_error
+from tallystick.network.transport.dialer import (
+    DIAL_SECONDS_MAX,
+    PATH,
+    UPGRADE_SECONDS_MAX,
+    connect,
+    explain_dial_error,
+)
 from tallystick.network.transport.listen_socket import listen as begin_to_listen
 from tallystick.network.transport.peer import Peer, find_pinned_certificate_error
 from tallystick.network.transport.peer_messages import (
@@ -85,7 +91,7 @@ REVERSE_DIAL_SECONDS = 1.5
 """How long a peer gets to dial before this node dials it. This exceeds the peer's backoff."""
 
 HANDSHAKE_SECONDS_MAX = DIAL_SECONDS_MAX
-"""The TLS handshake timeout for incoming connections, equal to the dial timeout.
+"""The TLS handshake timeout for incoming connections, equal to that for outgoing ones.
 
 Without it, an idle client would hold a file descriptor for asyncio's default of one minute.
 """
@@ -405,7 +411,7 @@ class PeerConnections:
         If the peer refuses because this node was removed from the validator set, record that.
         """
         try:
-            return await connect(session, peer.host, peer.port)
+            return await connect(session, peer.host, peer.port, upgrade_s=UPGRADE_SECONDS_MAX)
         except WSServerHandshakeError as error:
             if error.status == web.HTTPGone.status_code and not self._has_ever_connected:
                 self.removal_reported_by.add(peer.node)
