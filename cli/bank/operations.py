@@ -1,4 +1,4 @@
-"""The commands `bank run`, `install`, `kubernetes`, `check` and `backup`. None opens a root key."""
+"""The commands `bank run`, `install`, `kubernetes`, `check` and `backup`. None uses a root key."""
 
 import os
 import re

@@ -73,7 +73,7 @@ def export_banks(root: Path, form: str, server: ServerDirectory, hsm: SoftHsm) -
     try:
         ceremony.countersign(tuple(banks), *TERMS[form].split(), "--governor=alpha", "--asset=EUR")
         for name in banks:
-            ceremony.launch_in_new_process(name, 0)
+            ceremony.run(*ceremony.launch_arguments(name), "--timeout", 0)
         ceremony.finish(*banks)
         for name, settings in banks.items():
             keys = [LocalSigner.generate().key.hex() for _ in range(3)]

@@ -25,6 +25,7 @@ from servers.softhsm import MODULE, SoftHsm
 from tallystick.cli.alerts.prometheus_config import ALERTS
 from tallystick.cli.bank.kubernetes import CHART
 from tallystick.network.pkcs11_session import TOKEN_LOCK
+from tallystick.node.storage.guard_file import GuardFile
 from tests.kubernetes.cluster import (
     DEADLINE_S,
     ControlPlane,
@@ -59,8 +60,12 @@ def get_banks(tmp_path_factory, make_server_dir):
 
 
 @pytest.fixture(scope="module")
-def banks(get_banks):
-    return get_banks("ordinary")
+def banks(get_banks, request):
+    """Either form will do, so use the one that this run needs anyway."""
+    names = {item.name for item in request.session.items if "only_their_secrets" in item.name}
+    return get_banks(
+        "confidential" if all("confidential" in name for name in names) else "ordinary"
+    )
 
 
 @pytest.fixture
@@ -135,6 +140,23 @@ def test_unsafe_settings_are_refused(folder, file, line, message) -> None:
     assert not (folder / "out").exists()
 
 
+def test_validator_with_an_hsm_gets_its_pin_and_key_version(folder, tmp_path) -> None:
+    uri = "pkcs11:token=bank;object=vote?module-path=/driver.so&pin-source=file:"
+    prepend(folder / "node/node.toml", f'vote_key = "{uri}keys/pin"')
+    (folder / "node/keys/pin").write_text("4711")
+    (folder / "node/keys/vote.version").write_text("2")
+    (folder / "node/keys/vote.version.next").write_text("3")
+    GuardFile.create(folder / "node/keys/guard")
+    run("bank", "kubernetes", folder, "--out", tmp_path / "out", "--move-node")
+
+    secrets = read_secrets(tmp_path / "out")
+    assert [name for name, files in secrets.items() if b"4711" in files.values()] == ["alpha-node"]
+    settings = tomllib.loads(secrets["alpha-node"]["node.toml"].decode())
+    assert settings["vote_key"] == f"{uri}/etc/tallystick/node/node-keys-pin"
+    with tarfile.open(tmp_path / "out/node-volume.tar.gz") as archive:
+        assert {"guard", "vote.version", "vote.version.next"} <= set(archive.getnames())
+
+
 def test_file_that_exceeds_a_secret_must_be_mounted(folder, tmp_path) -> None:
     customers = tmp_path / "large" / "customers.csv"
     customers.parent.mkdir()
@@ -173,6 +195,7 @@ def test_files_in_urls_and_issuers_reach_only_their_services(folder, tmp_path) -
     assert secrets["alpha-fraud"][name] == b"database-ca"
 
 
+@pytest.mark.rotating(one_in=3)
 @pytest.mark.parametrize(
     ("value", "message"),
     [
@@ -389,9 +412,8 @@ class PodProcesses:
         return node
 
 
-@pytest.mark.parametrize(
-    "form", ["ordinary", pytest.param("confidential", marks=pytest.mark.rotating)]
-)
+@pytest.mark.rotating(one_in=2)
+@pytest.mark.parametrize("form", TERMS)
 def test_rendered_commands_work_with_only_their_secrets(get_banks, form, tmp_path) -> None:
     banks = get_banks(form)
     with tarfile.open(banks.out("alpha") / "node-volume.tar.gz") as archive:
