@@ -132,6 +132,12 @@ def prepare_spare(
     if descriptors := tuple(entry for entry in learned.descriptors if entry.node != spare_id):
         content = msgspec.json.encode(LearnedPeers(descriptors, learned.retired_keys))
         (folder / "data" / FILE_NAME).write_bytes(content)
+    values = {**settings, **edits}
+    host = values.get("advertised_host") or old_config.peer_host
+    port = values.get("advertised_peer_port") or peer_port
+    pem = (folder / "keys" / "tls.crt").read_text()
+    card = {"id": spare_id, "name": old_config.name, "certificate": pem, "host": host, "port": port}
+    write_output(folder / "card.json", msgspec.json.encode(card))
     for path in folder.rglob("*"):  # the ledger is about to depend on these files
         sync_file(path) if path.is_file() else sync_folder(path)
     write_output(folder / "node.toml", config_text.encode())  # last: it marks a complete folder
@@ -142,8 +148,7 @@ def prepare_spare(
         f'name = "{old_config.name}"\n'
         f'tls_key_hash = "{keys.tls_key_hash.hex()}"\n'
         f'certificate = "{folder / "keys" / "tls.crt"}"\n'
-        f'host = "{old_config.peer_host}"\n'
-        f"port = {peer_port}\n"
+        f'host = "{host}"\nport = {port}\n'
     )
     return PreparedSpare(folder, keys, peer_table, _find_missing_file_errors(folder / "node.toml"))
 

@@ -122,8 +122,8 @@ def prepare_spare(
     network = quote(str(next(folders, "NETWORK_FOLDER")))
     instructions = (
         f"{new_node.folder} is ready. To run it while the old node runs, it needs its own "
-        "--peer-port and --api-port. Once the other nodes have added the table below, with their "
-        "own certificate path, and the new node has caught up, run:\n"
+        "--peer-port and --api-port. The other operators pass its card.json to `node add-peer`, or "
+        "add the table below. Once the new node has caught up, run:\n"
         f"  tallystick members activate-spare --as {quote(settings.name)} --member {settings.id} "
         f"--spare {spare} --vote-key {new_node.keys.vote_key.hex()} "
         f"--tls-key-hash {new_node.keys.tls_key_hash.hex()} "

@@ -224,3 +224,19 @@ def test_replacement_behind_nat_keeps_the_local_port(old_config: NodeConfig, tmp
     path.write_text(json.dumps({"endpoints": [entry]}))
     _update_endpoint(path, replace(old_config, advertised_api_port=443))
     assert json.loads(path.read_text())["endpoints"][0]["url"] == url
+
+
+def test_others_add_a_spare_at_its_advertised_address(tmp_path: Path) -> None:
+    create_network(NetworkPlan(tmp_path, members=4), NOW_MS)
+    old = load_config(tmp_path / "nodes/bank-b/node.toml")
+    behind_nat = 'advertised_host = "192.0.2.2"\nadvertised_peer_port = 443\n'
+    old.source.write_text(behind_nat + old.source.read_text())
+    spare = prepare_spare(load_config(old.source), 501, tmp_path / "nodes/spare", 0, 0)
+    other = tmp_path / "nodes/bank-a/node.toml"
+    command = ["add-peer", str(spare.folder / "card.json"), f"--config={other}"]
+    result = CliRunner().invoke(node_app, command)
+    assert result.exit_code == 0, result.output
+    peer = load_config(other).peers[-1]
+    assert (peer.id, peer.host, peer.port) == (501, "192.0.2.2", 443)
+    assert peer.tls_key_hash == spare.keys.tls_key_hash.hex()
+    assert 'host = "192.0.2.2"\nport = 443' in spare.peer
