@@ -318,6 +318,8 @@ def test_statements_history_and_pages_report_a_gap(gapped: PagesHarness) -> None
     assert gapped.get(f"{path}/history", gapped.bank(alice)).document["incomplete"]
     officer = PageClient(gapped).sign_in(gapped.token("read:own compliance", ALDER))
     assert "Incomplete: history, totals and monitoring" in officer.open("/cases").text
+    page = officer.open(f"/accounts/{alice.account.hex()}/statement?period=2026")
+    assert "until your operator has filled that gap" in page.text
     end_ms = query(gapped, lambda snapshot: snapshot.gaps[0].end_ms)
     day = datetime.fromtimestamp(end_ms / 1000, ZONE).date()
     with pytest.raises(Refused, match="incomplete"):
