@@ -25,7 +25,7 @@ from tallystick.cli.operator_support.settings_edits import (
 from tallystick.common.address import HostPort
 from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.app.bootstrap import UNLISTED_BOOKS
+from tallystick.services.books.config import UNLISTED_BOOKS
 from tallystick.services.books.config import load_config as load_books
 
 SQLITE: Final = "sqlite:///"

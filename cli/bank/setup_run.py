@@ -137,7 +137,7 @@ class SetupRun:
         context = self.context = store.context
         self._store, self._keys, self._report = store, keys, report
         self._first_changes = books_changes
-        self._counterparties = Counterparties(store)
+        self.counterparties = Counterparties(store)
         self.own_file = OwnFile(store)
         self.accounts: dict[str, str] = {}
         """The id of each account that exists, by its purpose."""
@@ -158,7 +158,7 @@ class SetupRun:
         if context.settings.exchange.is_file():
             context.file.report("exchange", "must be a folder")
         context.file.raise_problems()
-        others = await self._counterparties.plan()
+        others = await self.counterparties.plan()
         self._first_changes += others.changes
         if not others.payable_count and not others.missing:
             context.warn(
@@ -178,7 +178,7 @@ class SetupRun:
 
     async def apply(self, signing: Signing) -> bool:
         """Make the changes. Return False if the approval file is waiting for signatures."""
-        await self._apply(self._first_changes)
+        await self.apply_changes(self._first_changes)
         for _ in range(ROUNDS_MAX):
             temporary = self._keys.open_key_file(TEMPORARY) or self._keys.create_key_file(TEMPORARY)
             ledger, bank_file = await self._plan_signatures(temporary.key)
@@ -194,25 +194,19 @@ class SetupRun:
         bank_file = self.approval.bank_file or bank_file
         final_changes = await self._plan_final_changes(ledger, bank_file)
         self.context.file.raise_problems()
-        await self._apply(final_changes)
+        await self.apply_changes(final_changes)
         await share_rules(self.context)
         self.context.folder.approval_file.unlink(missing_ok=True)
         await self._warn_of_root_funds()
         return True
-
-    async def approve_moves(self, confirm: Callable[[list[str]], None]) -> None:
-        """Trust the other banks' gateways at their new addresses, unless `confirm` raises."""
-        changes = await self._counterparties.plan_moves()
-        confirm(_describe(changes))
-        await self._apply(changes)
 
     async def wait_for_banks(self, missing: list[str], timeout_s: float) -> list[str]:
         """Import the files of the `missing` banks as they arrive, and return those that did not."""
         deadline_s = time.monotonic() + timeout_s
         reported: list[str] = []
         while missing:
-            plan = await self._counterparties.plan()
-            await self._apply(plan.changes)
+            plan = await self.counterparties.plan()
+            await self.apply_changes(plan.changes)
             if not (missing := plan.missing) or time.monotonic() >= deadline_s:
                 break
             if missing != reported:
@@ -314,7 +308,7 @@ class SetupRun:
         self._report(f"done: {step.description}")
         return opened or b""
 
-    async def _apply(self, changes: Iterable[Change]) -> None:
+    async def apply_changes(self, changes: Iterable[Change]) -> None:
         for change in changes:
             if (pending := change.apply()) is not None:
                 await pending

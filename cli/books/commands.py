@@ -22,16 +22,11 @@ from tallystick.cli.operator_support.output import EXIT_FAILED, CommandError, fa
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.node.storage.folder_contents import is_folder_unused
-from tallystick.services.books.app.bootstrap import (
-    NAME,
-    UNLISTED_BOOKS,
-    BooksPlan,
-    create_books_folder,
-)
+from tallystick.services.books.app.bootstrap import NAME, BooksPlan, create_books_folder
 from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.manifest import read_manifest
 from tallystick.services.books.backup.stores import open_backup_store
-from tallystick.services.books.config import database_url, load_config
+from tallystick.services.books.config import UNLISTED_BOOKS, database_url, load_config
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import resolve_configured_shard
 from tallystick.services.db.leases import create_lease_table

@@ -44,7 +44,8 @@ from tallystick.network.wire.party_descriptor import PartyDescriptor
 from tallystick.server.auth.tokens import BANK_SCOPES, Scope
 from tallystick.server.config import decode_text
 from tallystick.services.books.app.bootstrap import NAME as BOOKS
-from tallystick.services.books.app.bootstrap import UNLISTED_BOOKS, BooksPlan, create_books_folder
+from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
+from tallystick.services.books.config import UNLISTED_BOOKS
 
 _FOUNDING_FILE: Final = "founding.json"
 _BOOKS_CERTIFICATE: Final = "books/keys/tls.crt"
@@ -146,13 +147,9 @@ def configure_party(
 
 
 def set_books_listed(folder: PartyFolder, *, is_listed: bool) -> None:
-    """Remove a party's own books service from its network.json, or put it back.
-
-    A running service is never removed, because wallets would then detect duplicates only for two
-    days. `UNLISTED_BOOKS` keeps the entry meanwhile.
-    """
+    """Put a party's own books service into its network.json, or remove it unless it is running."""
     path, unlisted_path = folder.path / NETWORK_FILE, folder.path / "books" / UNLISTED_BOOKS
-    if not unlisted_path.parent.exists() or (is_listed and not unlisted_path.exists()):
+    if is_listed and not unlisted_path.exists():
         return
     document = json.loads(decode_text(path.read_bytes()))
     section = "books" if folder.node_config.exists() else "book_shards"

@@ -114,7 +114,9 @@ async def _approve_gateways(folder: Path, confirm: Callable[[list[str]], None]) 
     from tallystick.cli.bank.setup_run import open_setup
 
     async with open_setup(folder, None, lambda _: None) as setup:
-        await setup.approve_moves(confirm)
+        moves = await setup.counterparties.plan_moves()
+        confirm([move.description for move in moves])
+        await setup.apply_changes(moves)
         for warning in setup.context.warnings:
             typer.echo(f"warning: {escape_controls(warning)}", err=True)
 

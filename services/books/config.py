@@ -16,6 +16,7 @@ from tallystick.services.books.database.time_zones import load_time_zone
 LogLevel = Literal["debug", "info", "warning", "error"]
 CACHE_MB_MAX: Final = 4_096
 KEEP_YEARS_MAX: Final = 100
+UNLISTED_BOOKS: Final = "unlisted.json"  # next to books.toml, while network.json omits the service
 
 
 @dataclass(frozen=True, slots=True)

@@ -253,7 +253,7 @@ def test_plan_changes_nothing_until_it_is_confirmed(banks) -> None:
 
 def test_setup_resumes_after_an_interruption_at_every_step(banks, monkeypatch) -> None:
     alpha, _ = banks
-    send, apply = Wallet.send, setup_run.SetupRun._apply
+    send, apply = Wallet.send, setup_run.SetupRun.apply_changes
     sent, applied = [], set()
 
     async def lose_response(wallet, transaction, **options):
@@ -269,7 +269,7 @@ def test_setup_resumes_after_an_interruption_at_every_step(banks, monkeypatch) -
                 raise OSError("interrupted")
 
     monkeypatch.setattr(Wallet, "send", lose_response)
-    monkeypatch.setattr(setup_run.SetupRun, "_apply", stop_after_new_change)
+    monkeypatch.setattr(setup_run.SetupRun, "apply_changes", stop_after_new_change)
     for _ in range(40):
         result = CliRunner().invoke(app, ["bank", "setup", str(alpha.folder), "--yes"])
         if "interrupted" not in result.output:

@@ -10,8 +10,6 @@ from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.errors import OperationalError
 
 NAME: Final = "books"
-UNLISTED_BOOKS: Final = "unlisted.json"
-"""Holds the entry for network.json, next to books.toml, while the service is not listed there."""
 
 _CONFIG_TEMPLATE = """\
 # Configuration of the books service. Paths are relative to this file.
