@@ -75,12 +75,12 @@ reporting_threshold = "10,000{fraction}"  # scales the starter monitoring rules
 """
 
 
-def write_bank_template(folder: PartyFolder, exchange: Path | None) -> None:
-    """Write `bank.toml`, unless it exists or the party is no bank or has no books service."""
+def write_bank_template(folder: PartyFolder, exchange: Path | None) -> bool:
+    """Write `bank.toml`. Return False if it exists, or the party is no bank with books."""
     path = folder.path / "bank.toml"
     is_bank = bool(folder.read_descriptor().participant)
     if path.exists() or not is_bank or not (folder.path / "books").exists():
-        return
+        return False
     genesis = load_genesis(folder.path / "genesis.json")
     other_names = [entry.name for entry in genesis.participants if entry.name != folder.name]
     text = _TEMPLATE.format(
@@ -96,3 +96,4 @@ def write_bank_template(folder: PartyFolder, exchange: Path | None) -> None:
         ),
     )
     write_output(path, text.encode(), replace=False)
+    return True

@@ -257,8 +257,8 @@ def launch(
     books: Annotated[
         bool | None,
         typer.Option(
-            help="Whether you will run your books service, and so list it in network.json. The "
-            "first launch asks, or assumes so without a terminal, with --json or --password-file."
+            help="Whether you will run your books service, and so list it in network.json. A "
+            "bank's first launch asks, except with --json or --password-file. The default is yes."
         ),
     ] = None,
     timeout: Annotated[
@@ -278,6 +278,7 @@ def launch(
     from tallystick.cli.founding.bank_template import write_bank_template
     from tallystick.cli.founding.launch import Launch, Waiting
     from tallystick.cli.founding.node_process import is_node_running, needs_snapshot, start_node
+    from tallystick.cli.founding.party_config import set_books_listed
     from tallystick.cli.founding.party_folder import PartyFolder
 
     limit_logging_to_errors()
@@ -286,8 +287,11 @@ def launch(
         founding = _ensure_founder_config(party, exchange)
         if founding is not None and (start_only or from_snapshot):
             raise OperationalError("--start-only and --from-snapshot are not for founders")
-        _list_books(party, books, may_ask=is_interactive() and not (as_json or password_file))
-        write_bank_template(party, exchange)
+        is_new_bank = write_bank_template(party, exchange)
+        if books is None and is_new_bank and is_interactive() and not (as_json or password_file):
+            books = typer.confirm("Will you run your books service?", default=True, err=True)
+        if books is not None:
+            set_books_listed(party, is_listed=books)
         if configure_only:
             _print_launch_result(party, None, as_json)
             return
@@ -322,19 +326,6 @@ def _ensure_founder_config(party: "PartyFolder", exchange: Path | None) -> "Foun
         founding = collect_countersignatures(_assemble_for_party(exchange, party), exchange)
         party_config.configure_founder(party, founding, unix_ms())
     return founding
-
-
-def _list_books(party: "PartyFolder", is_listed: bool | None, *, may_ask: bool) -> None:
-    """Apply the operator's choice. A script that makes none keeps the books service listed."""
-    from tallystick.cli.founding.party_config import set_books_listed
-
-    marker = party.path / "books" / "launched"
-    if marker.parent.exists():
-        if is_listed is None and may_ask and not marker.exists():
-            is_listed = typer.confirm("Will you run your books service?", default=True, err=True)
-        if is_listed is not None:
-            set_books_listed(party, is_listed=is_listed)
-        marker.touch()
 
 
 def _report(message: str) -> None:

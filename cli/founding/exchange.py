@@ -101,5 +101,9 @@ def is_published(path: Path, content: bytes) -> bool:
         return False
 
 
+def write_json(path: Path, document: object) -> None:
+    write_output(path, json.dumps(document, indent=2).encode() + b"\n")
+
+
 def write_document(path: Path, document: Struct, *, private: bool = False) -> None:
     write_output(path, json_codec.to_json(document), private=private)

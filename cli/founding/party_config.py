@@ -19,6 +19,7 @@ from tallystick.cli.founding.exchange import (
     OPERATORS_FILE,
     read_document,
     write_document,
+    write_json,
 )
 from tallystick.cli.founding.node_process import has_node_data
 from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
@@ -79,7 +80,7 @@ def configure_founder(folder: PartyFolder, founding: Founding, now_ms: int) -> N
         operators = [party for party in charter.parties if party.has_validator]
         document = {"name": charter.name, "genesis": "genesis.json", "confidential": True}
         endpoints = _list_endpoints(founding, operators)
-        _write_json(folder.path / OPERATORS_FILE, document | {"endpoints": endpoints})
+        write_json(folder.path / OPERATORS_FILE, document | {"endpoints": endpoints})
     write_document(folder.path / _FOUNDING_FILE, founding)
     configure_party(folder, founding.build_invitation(), hosts, hosted_banks, now_ms)
 
@@ -142,8 +143,8 @@ def configure_party(
             document["book_shards"] = [_create_books(folder, descriptor, is_observing=False)]
     if hosts and own_nodes:  # only the books service has a token that an observer accepts
         books_document = document | {"genesis": "../genesis.json", "observers": own_nodes}
-        _write_json(folder.path / "books" / NETWORK_FILE, books_document)
-    _write_json(folder.path / NETWORK_FILE, document)
+        write_json(folder.path / "books" / NETWORK_FILE, books_document)
+    write_json(folder.path / NETWORK_FILE, document)
 
 
 def set_books_listed(folder: PartyFolder, *, is_listed: bool) -> None:
@@ -164,15 +165,11 @@ def set_books_listed(folder: PartyFolder, *, is_listed: bool) -> None:
         address = HostPort.parse(own_entry["url"].removeprefix("https://"))
         with suppress(OSError), socket.create_connection((address.host, address.port), 5):
             raise OperationalError(f"the books service is running at {address}; stop it first")
-        _write_json(unlisted_path, own_entry)
+        write_json(unlisted_path, own_entry)
         entries.remove(own_entry)
-    _write_json(path, document)
+    write_json(path, document)
     if is_listed:
         unlisted_path.unlink()
-
-
-def _write_json(path: Path, document: Mapping[str, object]) -> None:
-    write_output(path, json.dumps(document, indent=2).encode() + b"\n")
 
 
 def _build_endpoint(descriptor: PartyDescriptor, host: str, port: int) -> Endpoint:

@@ -36,7 +36,3 @@ def read_network_documents(main_file: Path) -> Iterator[tuple[Path, dict[str, An
         if path.exists():
             NetworkFile.load(path)  # raises if it is invalid
             yield path, json.loads(decode_text(path.read_bytes()))
-
-
-def write_network_document(path: Path, document: dict[str, Any]) -> None:
-    write_output(path, json.dumps(document, indent=2).encode() + b"\n")

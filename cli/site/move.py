@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
 from tallystick.cli.bank.setup_approval import SetupApproval
-from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE
+from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE, write_json
 from tallystick.cli.founding.options import Folder, PasswordFile, exit_on_error
 from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
 from tallystick.cli.onboarding.add_peer import reload_node
@@ -25,7 +25,6 @@ from tallystick.cli.site.files import (
     edit_settings,
     find_settings_file,
     read_network_documents,
-    write_network_document,
 )
 from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.common.address import HostPort
@@ -197,4 +196,4 @@ class _Site:
                         entry |= {"url": url} | (
                             {"public_url": public_url} if url != public_url else {}
                         )
-            write_network_document(path, document)
+            write_json(path, document)

@@ -12,7 +12,7 @@ import msgspec
 import typer
 
 from tallystick.cli.bank.layout import BankFolder
-from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE
+from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE, write_json
 from tallystick.cli.founding.options import exit_on_error
 from tallystick.cli.onboarding.add_peer import add_peer, reload_node
 from tallystick.cli.onboarding.node_descriptors import Card
@@ -20,7 +20,6 @@ from tallystick.cli.site.files import (
     find_settings_file,
     list_servers,
     read_network_documents,
-    write_network_document,
 )
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import escape_controls, show_json
@@ -97,7 +96,7 @@ def refresh(
         save_trust(network.genesis)  # so that no node can later present an earlier validator set
         for file, document in documents.items():
             if document != originals[file]:
-                write_network_document(file, document)
+                write_json(file, document)
         if node is not None and cards:
             for card in cards:
                 add_peer(node, card, replace=True)
