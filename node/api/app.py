@@ -14,7 +14,7 @@ from tallystick.node.api.cpu_throttle import CpuThrottle
 from tallystick.node.api.dependencies import CPU_THROTTLE, DEPENDENCIES, ApiDependencies
 from tallystick.node.api.description import ABOUT
 from tallystick.server.http.middleware import MiddlewareDependencies, make_application
-from tallystick.server.http.openapi import OPENAPI, build_openapi_document, encode_document
+from tallystick.server.http.openapi import OPENAPI, defer_document
 from tallystick.server.http.route import Route
 
 
@@ -30,5 +30,5 @@ def make_app(dependencies: ApiDependencies, routes: Sequence[Route]) -> web.Appl
     app[CPU_THROTTLE] = CpuThrottle()
     app[block_feed.LONG_POLLS] = set()
     app.on_shutdown.append(block_feed.end_long_polls)
-    app[OPENAPI] = encode_document(build_openapi_document(routes, dependencies.version, ABOUT))
+    app[OPENAPI] = defer_document(routes, dependencies.version, ABOUT)
     return app

@@ -21,4 +21,4 @@ async def get_liveness(_: web.Request) -> web.Response:
 @DESCRIPTION.add("openapi", "GET /openapi.json", None)
 async def get_openapi(request: web.Request) -> web.Response:
     """Get this OpenAPI document."""
-    return web.Response(body=request.app[OPENAPI], content_type="application/json")
+    return web.Response(body=request.app[OPENAPI](), content_type="application/json")

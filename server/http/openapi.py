@@ -1,8 +1,9 @@
 """Generates a server's OpenAPI 3.1 document from its route table and pydantic models."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cache
 from typing import Any, Final
 
 import msgspec
@@ -183,13 +184,15 @@ def _schema_ref(model: type[BaseModel]) -> dict[str, str]:
     return {"$ref": _REF.format(model=model.__name__)}
 
 
-OPENAPI: web.AppKey[bytes] = web.AppKey("openapi", bytes)
-"""Application key for the OpenAPI document, which is encoded once at startup."""
+OPENAPI: web.AppKey[Callable[[], bytes]] = web.AppKey("openapi")
+"""Application key for the function that returns the OpenAPI document as JSON."""
 
 
-def encode_document(document: object) -> bytes:
-    """Encode an OpenAPI document as JSON."""
-    return msgspec.json.encode(document)
+def defer_document(
+    routes: Sequence[Route], version: str, description: ApiDescription
+) -> Callable[[], bytes]:
+    """Return a function that builds the document on its first call, which shortens startup."""
+    return cache(lambda: msgspec.json.encode(build_openapi_document(routes, version, description)))
 
 
 def _string_schema(patterns: str | tuple[str, ...]) -> dict[str, object]:

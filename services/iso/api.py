@@ -35,12 +35,7 @@ from tallystick.server.http.access_control import AccessControl
 from tallystick.server.http.error_responses import ErrorStyle
 from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, metrics_response
 from tallystick.server.http.middleware import PRINCIPAL, MiddlewareDependencies, make_application
-from tallystick.server.http.openapi import (
-    OPENAPI,
-    ApiDescription,
-    build_openapi_document,
-    encode_document,
-)
+from tallystick.server.http.openapi import OPENAPI, ApiDescription, defer_document
 from tallystick.server.http.readiness import READINESS_QUERY, build_readiness_response, run_check
 from tallystick.server.http.route import Handler, Route, RouteTable
 from tallystick.server.http.version import installed_version
@@ -133,9 +128,7 @@ def make_iso_app(
     app[GATEWAY_PARTS] = parts
     app[outbox_api.OUTBOX] = parts.outbox
     app[outbox_api.BANK] = parts.bank
-    app[OPENAPI] = encode_document(
-        build_openapi_document(routes, installed_version(), API_DESCRIPTION)
-    )
+    app[OPENAPI] = defer_document(routes, installed_version(), API_DESCRIPTION)
     return app
 
 

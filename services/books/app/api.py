@@ -13,7 +13,7 @@ from tallystick.server.http.credential_store import CredentialStore
 from tallystick.server.http.error_responses import ErrorStyle
 from tallystick.server.http.metrics import RequestMetrics
 from tallystick.server.http.middleware import MiddlewareDependencies, make_application
-from tallystick.server.http.openapi import OPENAPI, build_openapi_document, encode_document
+from tallystick.server.http.openapi import OPENAPI, defer_document
 from tallystick.server.http.route import Route
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.settings import Limits
@@ -85,7 +85,7 @@ def make_books_app(
     app[BOOKS] = deps
     app[GAUGES] = BooksGauges(deps.registry)
     register_disk_gauge(deps.registry, deps.books.database)
-    app[OPENAPI] = encode_document(build_openapi_document(routes, deps.version, ABOUT))
+    app[OPENAPI] = defer_document(routes, deps.version, ABOUT)
     app[statement_proofs.PROOF_LIMITER] = statement_proofs.create_proof_limiter()
     app[table_export.EXPORTS] = table_export.create_export_limiter()
     app[event_streams.STREAMS] = event_streams.StreamRegistry(deps.block_watcher, deps.quiet_s)
