@@ -206,10 +206,11 @@ class PbftModel:
         prepared_hashes = [
             str(block_hash) for member in state.members for _, block_hash in member.prepared
         ]
+        block_hashes = [name for name in self.list_blocks() if _is_canonical_name(name, used)]
         for index, member in enumerate(state.members):
-            for block_hash in self.list_blocks():
+            for block_hash in block_hashes:
                 block = (len(block_hash), block_hash)
-                if block in member.prepared or not _is_canonical_name(block_hash, used):
+                if block in member.prepared:
                     continue
                 if is_leader_honest and not all(
                     _is_same_chain(block_hash, prepared_hash) for prepared_hash in prepared_hashes
@@ -265,23 +266,25 @@ class PbftModel:
             member.known, (), (), tuple(sorted(old_prepared)), tuple(sorted(old_committed))
         )
 
-    def _prepared_hashes(self, state: State) -> set[str]:
+    def _prepared_hashes(self, state: State) -> frozenset[str]:
         return _hashes_with_quorum(
-            member.prepared + member.old_prepared for member in state.members
+            *[member.prepared + member.old_prepared for member in state.members]
         )
 
     def _replace_member(self, state: State, index: int, member: Member) -> State:
         members = tuple(sorted((*state.members[:index], member, *state.members[index + 1 :])))
         newly_committed = _hashes_with_quorum(
-            member.committed + member.old_committed for member in members
+            *[member.committed + member.old_committed for member in members]
         )
-        return state._replace(members=members, committed=state.committed | newly_committed)
+        committed = state.committed | newly_committed
+        return State(state.view, state.tips, state.certificates, committed, members)
 
 
-def _hashes_with_quorum(ballots: Iterable[tuple[Place, ...]]) -> set[str]:
+@lru_cache(maxsize=100_000)
+def _hashes_with_quorum(*ballots: tuple[Place, ...]) -> frozenset[str]:
     """Return the block hashes with two honest votes. The Byzantine validator supplies the third."""
     votes = [str(block_hash) for ballot in ballots for _, block_hash in set(ballot)]
-    return {block_hash for block_hash in votes if votes.count(block_hash) >= 2}
+    return frozenset(block_hash for block_hash in votes if votes.count(block_hash) >= 2)
 
 
 def _is_same_chain(first: str, second: str) -> bool:

@@ -303,7 +303,7 @@ class RaftModel:
         leave duplicate states, which only costs time.
         """
         order = sorted(range(self.members), key=lambda node: _member_sort_key(state, node))
-        return _permute_members(state, order)
+        return state if order == sorted(order) else _permute_members(state, order)
 
 
 def _member_sort_key(state: State, node: int) -> tuple[object, ...]:

@@ -43,6 +43,8 @@ def search(model: BoundedModel[State], states_max: int) -> SearchResult:
     while queue:
         state = queue.popleft()
         for action, next_state in model.iter_transitions(state):
+            if next_state in parents:  # most transitions end here, without the cost of renaming
+                continue
             canonical_state = model.canonicalize(next_state)
             if canonical_state in parents:
                 continue
