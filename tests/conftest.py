@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
-from tests.fork_server import ForkServer
+from tests.fork_server import ForkServer, use_fast_keystores
 
 ROOT = Path(__file__).resolve().parent.parent
 BARE_NAMES = (
@@ -40,6 +40,8 @@ FORKING_TESTS = (
     "tests/production/",
     "tests/chaos/",
     "tests/operations/",
+    "tests/services/",
+    "tests/unit/scripts/",
 )
 DEFAULT_PROCESSORS = tuple(structlog.get_config()["processors"])
 
@@ -65,8 +67,10 @@ providers._get_local_constants = get_hypothesis_constants
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Keep the garbage collector from scanning modules and collected tests, which live until the
-    session ends. This saves a third of the collection time and some time in each test.
+    session ends. This saves a third of the collection time and some time in each test. Afterwards
+    it runs as rarely as in a command.
     """
+    gc.set_threshold(50_000)
     gc.disable()
     try:
         return (yield)
@@ -83,6 +87,18 @@ def freeze_surviving_objects() -> Iterator[None]:
     yield
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture(scope="session", autouse=True)
+def avoid_repeated_work() -> Iterator[None]:
+    from tests import compilation_caches
+
+    use_fast_keystores()
+    with pytest.MonkeyPatch.context() as patch:
+        compilation_caches.share_templates(patch)
+        compilation_caches.share_sqlite_statements(patch)
+        compilation_caches.share_migration_scripts(patch)
+        yield
 
 
 @pytest.fixture(scope="session")

@@ -3,10 +3,12 @@
 Imports take nearly all of the second that a node or a command needs to start. The new process is
 a child of the test process, so `subprocess.Popen` can signal it and wait for it as usual.
 
-Forked processes share a hash seed, and `/proc` shows the server's command line for them. A module
-that is marked `real_exec` starts its processes in the ordinary way.
+Forked processes share a hash seed, write keystores that are cheap to open, and exit without freeing
+their modules. `/proc` shows the server's command line for them. A module that is marked `real_exec`
+starts its processes in the ordinary way.
 """
 
+import atexit
 import ctypes
 import gc
 import json
@@ -18,6 +20,7 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import suppress
 from importlib import import_module
 from itertools import chain
 from typing import Any, NamedTuple
@@ -27,9 +30,18 @@ PRELOADED_MODULES = (
     "tallystick.node.composition",
     "tallystick.wallet.client",
     "tallystick.services.books.app.processes",
+    "tallystick.services.books.app.http_server",
     "tallystick.services.iso.service",
 )
-"""None of these starts a thread. Commands are left out, so that their lazy loading is tested."""
+"""None of these starts a thread. A command's own modules are imported when it is first used."""
+LAZY_MODULES = {
+    "bank check": "cli.bank.checks",
+    "bank run": "cli.bank.runner",
+    "bank setup": "cli.bank.setup_command",
+    "fraud run": "services.fraud.service",
+    "network init": "cli.bootstrap.network_init",
+}
+"""The costly modules that a command imports only while it runs."""
 RUNTIME_VARIABLES = ("TALLYSTICK_", "PYTEST_", "SOFTHSM2_")
 """Prefixes of environment variables that no import reads."""
 PRIVATE_FOLDERS = "TALLYSTICK_TEST_PRIVATE_FOLDERS"
@@ -149,18 +161,45 @@ def _set_subreaper(is_enabled: bool) -> None:
     assert ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, int(is_enabled), 0, 0, 0) == 0
 
 
+def use_fast_keystores() -> None:
+    """Lower the scrypt cost of new keystores, which otherwise take a second to write or open."""
+    from tallystick.wallet.keys import keystore
+
+    keystore.SCRYPT_N = keystore.SCRYPT_N_FAST
+
+
+def import_command(words: list[str]) -> None:
+    """Import the modules of the command `tallystick WORDS`, if there is such a command."""
+    from tallystick.cli.command_table import COMMANDS
+
+    entries = COMMANDS
+    for word in words[:2]:
+        if word not in entries:
+            break
+        import_module(f"tallystick.cli.{entries[word].target.partition(':')[0]}")
+        entries = entries[word].subcommands
+    if name := LAZY_MODULES.get(" ".join(words[:2])):
+        import_module(f"tallystick.{name}")
+
+
 def serve(requests: socket.socket) -> tuple[bytes, list[int]]:
     """Fork for each request. Return the request and its descriptors in the new process only."""
+    gc.disable()
     for name in PRELOADED_MODULES:
         import_module(name)
-    generators = [item for item in gc.get_objects() if type(item) is random.Random]
-    gc.freeze()
-    test_pid = os.getppid()
+    use_fast_keystores()
+    import_module("tallystick.wallet.keys.keystore")._import_eth_keyfile()
+    generators, test_pid = [], os.getppid()
     requests.send(b"ready")
     while True:
         request, fds, _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 4)
         if not request:
             os._exit(0)
+        module, *words = json.loads(request)[0]
+        with suppress(ImportError):  # the command reports a missing extra itself
+            import_command(words if module == "tallystick" else ["node"])
+        generators += [item for item in gc.get_objects() if type(item) is random.Random]
+        gc.freeze()
         if os.fork() == 0:
             break
         os.wait()
@@ -174,6 +213,7 @@ def serve(requests: socket.socket) -> tuple[bytes, list[int]]:
     if os.getppid() != test_pid:  # the test was interrupted
         os._exit(1)
     requests.close()
+    gc.enable()
     for generator in generators:
         generator.seed()
     return request, fds
@@ -214,5 +254,24 @@ def run_request(request: bytes, fds: list[int]) -> None:
     runpy.run_module(module, run_name="__main__", alter_sys=True)
 
 
+def main() -> None:
+    exit_code = None
+
+    @atexit.register  # before any other function, so that it runs last
+    def exit_without_freeing_modules() -> None:
+        """Freeing them would copy most of the memory that is shared with the server."""
+        with suppress(OSError, ValueError, AttributeError):  # the interpreter handles bad streams
+            sys.stdout.flush()
+            sys.stderr.flush()
+            if isinstance(exit_code, int):
+                os._exit(exit_code)
+
+    try:
+        run_request(*serve(socket.socket(fileno=int(sys.argv[1]))))
+    except SystemExit as request:
+        exit_code = request.code
+        raise
+
+
 if __name__ == "__main__":
-    run_request(*serve(socket.socket(fileno=int(sys.argv[1]))))
+    main()

@@ -1,5 +1,6 @@
 """A forked command behaves like one that was started with `exec`."""
 
+import json
 import os
 import signal
 import subprocess
@@ -29,6 +30,16 @@ def test_forked_command_has_same_output_and_exit_status(words: str, tmp_path: Pa
     )
     assert forked.stdout + forked.stderr
     assert vars(forked) == vars(executed)
+
+
+@pytest.mark.parametrize(("variables", "cost"), [({}, 2**12), (EXEC_ENVIRONMENT, 2**18)])
+def test_only_forked_command_writes_weak_keystore(
+    variables: dict[str, str], cost: int, tmp_path: Path
+) -> None:
+    (tmp_path / "password").write_text("correct horse battery")
+    command = tallystick_command("keys", "new", "key.json", "--password-file", "password")
+    subprocess.run(command, cwd=tmp_path, env=os.environ | variables, check=True)
+    assert json.loads((tmp_path / "key.json").read_text())["crypto"]["kdfparams"]["n"] == cost
 
 
 @pytest.mark.parametrize(("variables", "is_forked"), [({}, True), (EXEC_ENVIRONMENT, False)])

@@ -4,14 +4,13 @@ the effect of each outage.
 
 import json
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-import demo
 import local_services
 from demos.backend import SERVICES
+from tests import forked_demo
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PAGE = ROOT / "docs/operations/external-services.md"
@@ -20,7 +19,7 @@ PAGE = ROOT / "docs/operations/external-services.md"
 @pytest.mark.timeout(900)
 def test_payments_settle_during_each_service_outage(tmp_path: Path) -> None:
     report_file = tmp_path / "facts.json"
-    command = [sys.executable, str(demo.__file__), "services", "--json", str(report_file)]
+    command = [*forked_demo.COMMAND, "services", "--json", str(report_file)]
     result = subprocess.run(
         [*command, "--folder", str(tmp_path / "network")],
         capture_output=True,
