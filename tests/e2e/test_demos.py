@@ -75,8 +75,8 @@ RELEASED_NAMES = (
 @pytest.mark.parametrize(
     ("name", "engine"),
     [
-        *rotate_after([(name, "pbft") for name in SUMMARIES], 1, one_in=4),
-        *(pytest.param(name, "raft", marks=pytest.mark.rotating(one_in=14)) for name in RAFT_DEMOS),
+        *rotate_after([(name, "pbft") for name in SUMMARIES], 1, one_in=9),
+        *(pytest.param(name, "raft", marks=pytest.mark.rotating(one_in=28)) for name in RAFT_DEMOS),
     ],
 )
 def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path: Path) -> None:

@@ -24,6 +24,7 @@ from localnet.releases import (
     run_release_command,
     unpack_previous_release,
 )
+from tests.selection import rotate_after
 
 FIRST_GROUP, LAST_GROUP = ("bank-a", "bank-b"), ("bank-c", "bank-d")
 """The validators, in upgrade order."""
@@ -42,7 +43,7 @@ def earlier_python(tmp_path_factory: pytest.TempPathFactory) -> str:
         pytest.skip(str(error))
 
 
-@pytest.fixture(params=["pbft", pytest.param("raft", marks=pytest.mark.rotating)])
+@pytest.fixture(params=rotate_after(["pbft", "raft"], 0, one_in=2))
 def network(
     request: pytest.FixtureRequest, earlier_python: str, tmp_path: Path
 ) -> Iterator[MixedNetwork]:

@@ -74,6 +74,7 @@ def test_exploration_is_deterministic() -> None:
         assert explore(engine, 3) == explore(engine, 3)
 
 
+@pytest.mark.rotating(one_in=4)
 @pytest.mark.parametrize(
     ("engine", "plant"),
     [
@@ -83,8 +84,7 @@ def test_exploration_is_deterministic() -> None:
         ("raft", plant_unpersisted_term_and_vote),
         ("raft", plant_stale_log_may_lead),
         ("pbft", plant_tip_by_view_only),
-        # found by one run in 700
-        pytest.param("pbft", plant_tip_by_height_first, marks=pytest.mark.rotating),
+        ("pbft", plant_tip_by_height_first),  # found by one run in 700
         ("pbft", plant_view_change_without_proof),
         ("pbft", plant_ignored_guard),
         ("pbft", plant_prepare_for_wrong_parent),

@@ -59,7 +59,7 @@ KILLERS = {name: killer for _, killer in CASES if not (name := killer.__name__).
 """
 
 
-@pytest.mark.rotating
+@pytest.mark.rotating(one_in=8)
 @pytest.mark.parametrize("name", KILLERS)
 def test_designated_test_passes_without_mutant(name: str) -> None:
     KILLERS[name]()

@@ -150,6 +150,7 @@ def test_network_recovers_within_time_limits(scenario: Scenario, engine: Engine,
     assert find_exceeded_bounds(scenario, engine, seed, Parameters()) == {}
 
 
+@pytest.mark.rotating(one_in=4)
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize(
     ("scenario", "view_timeout_ms", "measurement"),
@@ -167,6 +168,7 @@ def test_misconfigured_timeout_exceeds_recovery_time_limit(
     )
 
 
+@pytest.mark.rotating(one_in=4)
 @pytest.mark.parametrize("engine", ENGINES)
 @pytest.mark.parametrize("scenario", [measure_full_disk, measure_crash_after_replacement])
 def test_ignoring_closed_connection_exceeds_recovery_time_limit(

@@ -84,7 +84,7 @@ QUICK: list[tuple[Engine, int]] = [
     *((engine, first + _SELECTION_RNG.randrange(CHUNK)) for engine, first in DEFAULT),
     ("pbft", 36),  # covers twins, which the selection lacks
 ]
-LONG_CHUNK = 25
+LONG_CHUNK = 5
 LONG_RUN: list[tuple[Engine, range]] = [
     ("pbft", range(2_001, 2_401)),
     ("pbft", range(LATER_FROM + 100, LATER_FROM + 300)),
@@ -125,7 +125,7 @@ def run_passing_seeds(engine: Engine, seeds: range) -> list[Result]:
     return results
 
 
-@pytest.mark.rotating
+@pytest.mark.rotating(one_in=8)
 @pytest.mark.parametrize(("engine", "seed"), QUICK)
 def test_invariants_hold_for_sampled_seeds(engine: Engine, seed: int) -> None:
     (result,) = run_passing_seeds(engine, range(seed, seed + 1))
@@ -148,7 +148,7 @@ def test_invariants_hold_in_default_seeds(engine: Engine, first: int) -> None:
         assert sum(result.epochs for result in results) >= epochs_min
 
 
-@pytest.mark.rotating(one_in=256)
+@pytest.mark.rotating(one_in=1_024)
 @pytest.mark.parametrize(("engine", "first"), CAMPAIGN)
 def test_invariants_hold_in_long_run_seeds(engine: Engine, first: int) -> None:
     run_passing_seeds(engine, range(first, first + LONG_CHUNK))

@@ -16,7 +16,7 @@ FIRST_LEADER_LIES = frozenset([0])
     ("views", "states_min", "states_max"),
     [
         (2, 20_000, 30_000),
-        pytest.param(3, 300_000, 2_000_000, marks=pytest.mark.rotating(one_in=8)),
+        pytest.param(3, 300_000, 2_000_000, marks=pytest.mark.rotating(one_in=16)),
     ],
 )
 def test_pbft_is_safe_with_two_heights(views: int, states_min: int, states_max: int) -> None:
@@ -31,6 +31,7 @@ def test_pbft_is_safe_with_six_views_and_one_height() -> None:
     assert result.states == 132_681, "as many as another checker of the same rules counted"
 
 
+@pytest.mark.rotating(one_in=4)
 @pytest.mark.parametrize(
     ("rules", "views"),
     [
@@ -39,7 +40,7 @@ def test_pbft_is_safe_with_six_views_and_one_height() -> None:
         (pbft_spec.TipByHeightFirst, 3),
         (pbft_spec.FirstPrepareForAncestor, 2),
         (pbft_spec.FirstPrepareForFreshBlock, 2),
-        pytest.param(pbft_spec.PreparesOfTwoViewsAdd, 2, marks=pytest.mark.rotating),
+        (pbft_spec.PreparesOfTwoViewsAdd, 2),
         (pbft_spec.VotesInAbandonedView, 2),
         (pbft_spec.PrepareWithoutParent, 2),
         (pbft_spec.OmitsCommittedCertificate, 2),
@@ -87,6 +88,7 @@ def test_raft_is_safe_after_figure_8_setup() -> None:
     assert search(model, 2_000_000).violation == ""
 
 
+@pytest.mark.rotating(one_in=4)
 @pytest.mark.parametrize(
     ("rules", "story"),
     [

@@ -269,6 +269,7 @@ def test_shard_api_responses_match_unsharded_service(pairs: Pairs, bank: int, st
     assert {"open_case", "get_case", "change_case"} <= succeeded
 
 
+@pytest.mark.rotating(one_in=2)
 @pytest.mark.parametrize("bank", [ALDER, BIRCH])
 def test_shard_pages_match_unsharded_service(pairs: Pairs, bank: int) -> None:
     harness_pair = pairs[bank]

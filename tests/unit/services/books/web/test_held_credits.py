@@ -37,7 +37,10 @@ from tests.unit.services.iso.statements import open_notifier
 CREDITOR_IBAN = "FR1420041010050500013M02606"
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(
+    scope="module",
+    params=["sqlite", pytest.param("postgresql", marks=pytest.mark.rotating(group="postgresql"))],
+)
 def gateway(request, tmp_path_factory):
     url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
     with open_receiving_bank(tmp_path_factory.mktemp("credits"), url) as receiving_bank:

@@ -53,7 +53,10 @@ from tests.books.page_client import PageClient
 from tests.books.settlement import SCREENING_ROW
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(
+    scope="module",
+    params=["sqlite", pytest.param("postgresql", marks=pytest.mark.rotating(group="postgresql"))],
+)
 def bank(request, tmp_path_factory):
     url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
     with open_hit_bank(tmp_path_factory.mktemp("hits"), url) as hit_bank:

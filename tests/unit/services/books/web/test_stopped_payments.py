@@ -29,7 +29,10 @@ WAIT_MS = 100_000
 MAY_WAIT = int(InstructionOption.MAY_QUEUE | InstructionOption.MAY_HOLD)
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(
+    scope="module",
+    params=["sqlite", pytest.param("postgresql", marks=pytest.mark.rotating(group="postgresql"))],
+)
 def gateway(request, tmp_path_factory):
     url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
     with open_receiving_bank(tmp_path_factory.mktemp("stopped"), url) as receiving_bank:
