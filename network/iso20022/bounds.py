@@ -16,3 +16,9 @@ FAULTS_MAX: Final = 20
 
 MESSAGES_MAX: Final = 10_000
 """Messages per file."""
+
+SHAPE_BYTES_MAX: Final = 16 * 1024
+"""Size of an element that is read by its shape. A typical payment has 2 to 5 kB."""
+
+CACHED_MARKUP_MAX: Final = 128 * 1024
+"""Characters of markup in the known shapes of one sender: about 100 shapes, which take 3 MB."""

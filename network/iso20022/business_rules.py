@@ -65,7 +65,7 @@ def find_address_errors(
             None,
             f"occurs {len(lines)} times, but at most {ADDRESS_LINES_MAX} lines are allowed",
         )
-    if town is None or country is None:
+    if town is None or country is None or not lines:
         return
     repetition = re.compile(
         rf"[\d\W]*{re.escape(town)}[\d\W]*(?:\b{country}\W*)?|\W*{country}\W*", re.IGNORECASE

@@ -60,6 +60,10 @@ class CanonicalWriter:
     def text(self, text: str) -> None:
         self._pieces.append(escape_text(text))
 
+    def add_xml(self, canonical: str) -> None:
+        """Write elements that are already in canonical form."""
+        self._pieces.append(canonical)
+
     def end(self, tag: str) -> None:
         self._pieces.append(f"</{tag}>")
 

@@ -21,7 +21,7 @@ _SCHEMA_HINTS: Final = {f"{_XSI_PREFIX}schemaLocation", f"{_XSI_PREFIX}noNamespa
 
 _ORIGINAL_PAYMENT: Final = "OriginalPayment"
 """The group that quotes an earlier payment, whose addresses were valid when it was made."""
-_FINISHED_GROUPS: Final = frozenset(
+FINISHED_GROUPS: Final = frozenset(
     (*PAYMENT_AMOUNT_PATHS, *SUMMED_GROUPS, *RULES, *value_builder.PART_BUILDERS)
 )
 """The groups that have totals, business rules or a value."""
@@ -42,6 +42,9 @@ class DocumentReader:
         self.errors: list[Fault] = []
         self.omitted_errors = 0
         self.root = Element(root, content, line, namespace=namespace)
+        """Its `value` is the header or the content, if it has ended without errors."""
+        self.reference: str | None = None
+        """The sender's id for the message, once the root has ended."""
         self.writer = CanonicalWriter()
         self.writer.start(root, namespace)
         self.orders = OrderSplitter(self.writer) if split_orders else None
@@ -107,8 +110,20 @@ class DocumentReader:
             if self._texts:
                 self._check_no_text(element)
             self._check_required_children(element, content)
-            if content.name in _FINISHED_GROUPS:
+            if content.name in FINISHED_GROUPS:
                 self._finish_group(element, content)
+        if element is self.root:
+            self.reference = value_builder.find_reference(element)
+            if not self.errors:
+                element.value = value_builder.build_root_value(element)
+        return self._close_element(element)
+
+    def find_line(self, path: str) -> int:
+        """Return the line of the element at a path below the root, or else that of the root."""
+        return (self.root.find(path) or self.root).line
+
+    def _close_element(self, element: Element) -> bool:
+        """Pass a validated element to its parent, and return whether it is the root."""
         self.writer.end(element.tag)
         self._stack.pop()
         if not self._stack:
@@ -246,41 +261,17 @@ class DocumentReader:
         schema_error = field_format.find_schema_error(text)
         if schema_error is not None:
             self._record_schema_error(schema_error, text)
-            return
-        error = None if field_format.find_error is None else field_format.find_error(text)
-        if field_format.is_amount and element.currency:
-            amount = amounts.parse_amount(text, element.currency, field_format)
-            if isinstance(amount, str):
-                error = amount
-            else:
-                element.amount = amount
-                element.text = amounts.format_canonical_amount(amount)
-        if error is not None:
+        elif (error := convert_text(element, field_format)) is not None:
             self.record_error(self._current_path(), text, error, element.line)
-        elif field_format.normalize is not None:
-            element.text = field_format.normalize(text)
 
     def _finish_group(self, element: Element, group: Group) -> None:
         """Finish an element that has children: total its payments, apply business rules and parse
         it.
         """
         name = group.name
-        if name in PAYMENT_AMOUNT_PATHS:
-            amount = None
-            for path in PAYMENT_AMOUNT_PATHS[name]:
-                if child := element.find(path):
-                    amount = child.amount
-                    break
-            element.payments = 1
-            element.total = None if amount is None else amounts.to_control_sum_units(amount)
-        elif name in SUMMED_GROUPS:
-            element.add_child_totals(list(element.find_all(SUMMED_GROUPS[name])))
+        add_totals(element, name)
         message = self._stack[1] if len(self._stack) > 1 else element
-        if (
-            name in RULES
-            and self._schema_errors == element.errors_before
-            and not self._is_original_address(name)
-        ):
+        if self._schema_errors == element.errors_before and has_rule(name, self._stack):
             for path, value, rule in RULES[name](element, message):
                 child = element.find(path)
                 self.record_error(
@@ -295,14 +286,37 @@ class DocumentReader:
             element.children = []
             self.writer.compact()
 
-    def _is_original_address(self, name: str) -> bool:
-        """Return whether the element is a postal address within the copied details of an earlier
-        payment.
-        """
-        return name == "Address" and any(
-            isinstance(ancestor.content, Group) and ancestor.content.name == _ORIGINAL_PAYMENT
-            for ancestor in self._stack
-        )
+
+def has_rule(name: str, stack: list[Element]) -> bool:
+    """Return whether the group at the top of `stack` has a rule. A copied address has none."""
+    names = (element.content.name for element in stack if isinstance(element.content, Group))
+    return name in RULES and not (name == "Address" and _ORIGINAL_PAYMENT in names)
+
+
+def convert_text(element: Element, field_format: FieldFormat) -> str | None:
+    """Convert a text that the schema allows to its canonical form, or return an error text."""
+    text = element.text
+    error = None if field_format.find_error is None else field_format.find_error(text)
+    if field_format.is_amount and element.currency:
+        amount = amounts.parse_amount(text, element.currency, field_format)
+        if isinstance(amount, str):
+            return amount
+        element.amount = amount
+        element.text = amounts.format_canonical_amount(amount)
+    if error is None and field_format.normalize is not None:
+        element.text = field_format.normalize(text)
+    return error
+
+
+def add_totals(element: Element, group_name: str) -> None:
+    """Count and sum the payments of an element whose children are complete."""
+    if group_name in PAYMENT_AMOUNT_PATHS:
+        child = next(filter(None, map(element.find, PAYMENT_AMOUNT_PATHS[group_name])), None)
+        amount = None if child is None else child.amount
+        element.payments = 1
+        element.total = None if amount is None else amounts.to_control_sum_units(amount)
+    elif group_name in SUMMED_GROUPS:
+        element.add_child_totals(element.find_all(SUMMED_GROUPS[group_name]))
 
 
 def _get_split_group(element: Element) -> str:

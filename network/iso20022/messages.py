@@ -4,18 +4,20 @@ Headers and documents are recognized by namespace, never by position or prefix. 
 like a message but is not supported is reported, so no part of a file is skipped silently.
 """
 
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
-from tallystick.network.iso20022 import bounds, business_rules, message_definitions, value_builder
+from tallystick.network.iso20022 import bounds, business_rules, message_definitions
 from tallystick.network.iso20022 import canonical_form as canonical
 from tallystick.network.iso20022.document_reader import DocumentReader
 from tallystick.network.iso20022.errors import Fault, Unreadable
+from tallystick.network.iso20022.known_shapes import ShapeCache, ShapeReader
 from tallystick.network.iso20022.structure_notation import FREE, Group
 from tallystick.network.iso20022.values import Content, Header
 from tallystick.network.iso20022.versions import BASE_VERSIONS
-from tallystick.network.iso20022.xml_parser import parse, parse_incrementally
+from tallystick.network.iso20022.xml_parser import parse_incrementally
 
 if TYPE_CHECKING:
     from tallystick.network.iso20022.xsd_validation import Schemas, SchemaValidator
@@ -60,12 +62,15 @@ def convert_to_base_version(message: Message) -> Message:
     return replace(message, name=base, canonical=document)
 
 
-def read(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> tuple[Message, ...]:
+def read(
+    pieces: Iterable[bytes], schemas: "Schemas | None" = None, shapes: ShapeCache | None = None
+) -> tuple[Message, ...]:
     """Parse and validate all messages in a file.
 
     Args:
         pieces: The file's bytes, in chunks of any size.
         schemas: XML schemas to validate against in addition to the built-in checks.
+        shapes: The shapes of the sender's earlier messages. They change only the speed.
 
     Returns:
         The messages in file order. An invalid message has its errors in `faults`.
@@ -73,12 +78,12 @@ def read(pieces: Iterable[bytes], schemas: "Schemas | None" = None) -> tuple[Mes
     Raises:
         Unreadable: The file is malformed, unsafe or truncated XML, or contains no message.
     """
-    finder = _MessageFinder(schemas)
-    parse(pieces, finder)
-    return finder.take_remaining_messages()
+    return tuple(_MessageFinder(schemas, shapes).find_messages(pieces))
 
 
-def iter_messages(chunks: Iterable[bytes], schemas: "Schemas | None" = None) -> Iterator[Message]:
+def iter_messages(
+    chunks: Iterable[bytes], schemas: "Schemas | None" = None, shapes: ShapeCache | None = None
+) -> Iterator[Message]:
     """Yield a file's messages as they are parsed, using memory that does not grow with their
     number.
 
@@ -87,10 +92,7 @@ def iter_messages(chunks: Iterable[bytes], schemas: "Schemas | None" = None) -> 
     iterator is exhausted, because any message may be invalid and `Unreadable` may be raised at the
     last byte.
     """
-    finder = _MessageFinder(schemas, split_orders=True)
-    for _ in parse_incrementally(chunks, finder):
-        yield from finder.take_messages()
-    yield from finder.take_remaining_messages()
+    return _MessageFinder(schemas, shapes, split_orders=True).find_messages(chunks)
 
 
 class _MessageFinder:
@@ -98,8 +100,11 @@ class _MessageFinder:
     `DocumentReader`.
     """
 
-    def __init__(self, schemas: "Schemas | None", split_orders: bool = False) -> None:
+    def __init__(
+        self, schemas: "Schemas | None", shapes: ShapeCache | None, split_orders: bool = False
+    ) -> None:
         self._schemas = schemas
+        self._shapes = shapes
         self._split_orders = split_orders
         self._message_count = 0
         self._validator: SchemaValidator | None = None
@@ -139,7 +144,8 @@ class _MessageFinder:
             self._report_orphan_header()
         split_orders = self._split_orders and self._message_name.startswith("pain.001.")
         definition = definitions.get(BASE_VERSIONS.get(self._message_name, self._message_name))
-        self._reader = DocumentReader(tag, namespace, definition or FREE, line, split_orders)
+        reader_type = DocumentReader if self._shapes is None else ShapeReader
+        self._reader = reader_type(tag, namespace, definition or FREE, line, split_orders)
         if definition is None:
             self._reader.record_error(
                 tag,
@@ -189,20 +195,31 @@ class _MessageFinder:
                 self._add_message(_build_message(self._message_name, reader, self._header_reader))
                 self._header_reader = None
 
-    def take_messages(self) -> list[Message]:
-        """Return the messages parsed since the last call, including those split from a pain.001."""
-        if self._reader is not None:
-            self._collect_orders(self._reader)
-        messages, self._messages = self._messages, []
-        return messages
+    def _read_ahead(self, start: re.Match[bytes], depth: int) -> int:
+        """Implement `xml_parser.ReadAhead`. An operator's schema needs every event."""
+        if self._shapes and isinstance(self._reader, ShapeReader) and self._validator is None:
+            return self._reader.read_ahead(self._shapes, start, depth)
+        return 0
+
+    def find_messages(self, chunks: Iterable[bytes]) -> Iterator[Message]:
+        """Parse a file, and yield its messages and split orders after each chunk."""
+        for _ in parse_incrementally(chunks, self, self._read_ahead if self._shapes else None):
+            if self._reader is not None:
+                self._collect_orders(self._reader)
+            messages, self._messages = self._messages, []
+            yield from messages
+        self._report_orphan_header()
+        if not self._message_count:
+            raise Unreadable(
+                "The file contains no ISO 20022 message: expected a Document element in a "
+                f"namespace that starts with {NAMESPACE}"
+            )
+        yield from self._messages
 
     def _collect_orders(self, reader: DocumentReader) -> None:
         """Add each completed pain.001 order as a separate message."""
         orders = reader.orders.take_orders() if reader.orders is not None else []
-        header_reader = self._header_reader
-        header = None
-        if orders and header_reader and not header_reader.errors:
-            header = value_builder.build_header(header_reader.root)
+        header = _get_header(self._header_reader)
         self._messages += [
             Message(
                 self._message_name,
@@ -218,16 +235,6 @@ class _MessageFinder:
     def _add_message(self, message: Message) -> None:
         self._messages.append(message)
         self._message_count += 1
-
-    def take_remaining_messages(self) -> tuple[Message, ...]:
-        """Return the remaining parsed messages. Call this at the end of the file."""
-        self._report_orphan_header()
-        if not self._message_count:
-            raise Unreadable(
-                "The file contains no ISO 20022 message: expected a Document element in a "
-                f"namespace that starts with {NAMESPACE}"
-            )
-        return tuple(self._messages)
 
     def _report_orphan_header(self) -> None:
         """Report a pending header that was not followed by a document."""
@@ -265,19 +272,11 @@ def _build_message(
     name: str, reader: DocumentReader, header_reader: DocumentReader | None
 ) -> Message:
     """Build a `Message` from a document and its header, checking that the two are consistent."""
-    header = None
-    content: Content | None = None
-    if not reader.errors and isinstance(reader.root.content, Group) and reader.root.children:
-        body = reader.root.children[0]
-        if isinstance(body.content, Group):
-            content = value_builder.MESSAGE_BUILDERS[body.content.name](body, body)
-    if header_reader is not None and not header_reader.errors:
-        header = value_builder.build_header(header_reader.root)
+    content = None if reader.errors else cast("Content", reader.root.value)
+    header = _get_header(header_reader)
+    if header_reader is not None and header is not None:
         for path, value, rule in business_rules.find_header_mismatches(header, name, content):
-            element = header_reader.root.find(path)
-            header_reader.record_error(
-                f"AppHdr/{path}", value, rule, element.line if element else header_reader.line
-            )
+            header_reader.record_error(f"AppHdr/{path}", value, rule, header_reader.find_line(path))
     if base := BASE_VERSIONS.get(name):
         hint = f" ({name} is supported only with the content that {base} allows)"
         reader.errors = [
@@ -285,24 +284,24 @@ def _build_message(
             for fault in reader.errors
         ]
     readers = [part for part in (header_reader, reader) if part is not None]
-    reference = _find_message_id(reader, header_reader)
+    reference = next((part.reference for part in readers if part.reference), None)
     if any(part.errors for part in readers):
         return replace(
             _build_invalid_message(name, reader.line, *readers), header=header, reference=reference
         )
-    message = Message(name, reader.line, header, content, b"", reference=reference)
     if reader.orders is None:
-        return replace(message, canonical=reader.writer.to_bytes())
+        document = reader.writer.to_bytes()
+        return Message(name, reader.line, header, content, document, reference=reference)
     reader.writer.drain()
-    return replace(message, hash_of_parts=reader.writer.drained_hash())
+    digest = reader.writer.drained_hash()
+    return Message(
+        name, reader.line, header, content, b"", reference=reference, hash_of_parts=digest
+    )
 
 
-def _find_message_id(reader: DocumentReader, header_reader: DocumentReader | None) -> str | None:
-    """Return a message's id from its header, or else from the document."""
-    header_id = None if header_reader is None else header_reader.root.find_text("BizMsgIdr")
-    body = reader.root.children[:1]
-    paths = "GrpHdr/MsgId", "Assgnmt/Id", "MsgHdr/MsgId"
-    return header_id or (body[0].find_text(*paths) if body else None) or None
+def _get_header(reader: DocumentReader | None) -> Header | None:
+    """Return the header that a reader has read, if it is valid."""
+    return None if reader is None or reader.errors else cast("Header", reader.root.value)
 
 
 def _build_invalid_message(name: str, line: int, *readers: DocumentReader) -> Message:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from tallystick.network.iso20022 import values
 from tallystick.network.iso20022.component_builder import (
@@ -23,13 +23,30 @@ from tallystick.network.iso20022.component_builder import (
     require_payment_date,
     require_text,
 )
+from tallystick.network.iso20022.structure_notation import Group
 from tallystick.network.iso20022.xml_element import Element
 from tallystick.network.wire.errors import invariant
 
 _T = TypeVar("_T")
 
 
-def build_header(element: Element) -> values.Header:
+def build_root_value(root: Element) -> values.Header | values.Content:
+    """Build the value of a valid AppHdr or Document."""
+    if root.tag == "AppHdr":
+        return _build_header(root)
+    body = root.children[0]
+    return MESSAGE_BUILDERS[cast("Group", body.content).name](body, body)
+
+
+def find_reference(root: Element) -> str | None:
+    """Return the message's id in an AppHdr or Document, which may be invalid."""
+    if root.tag == "AppHdr":
+        return root.find_text("BizMsgIdr")
+    paths = "GrpHdr/MsgId", "Assgnmt/Id", "MsgHdr/MsgId"
+    return root.children[0].find_text(*paths) if root.children else None
+
+
+def _build_header(element: Element) -> values.Header:
     """Build a `Header` from an AppHdr element."""
 
     def build_endpoint(tag: str) -> values.Agent | None:

@@ -6,7 +6,7 @@ XML documents, as banks' archives do.
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final, Protocol
 from xml.parsers import expat
 
@@ -26,6 +26,14 @@ _LEADING_WHITESPACE: Final = re.compile(rb"(?:[ \t\r\n]|\xef\xbb\xbf)*")
 """Matches what may precede a document: whitespace and byte order marks."""
 _TRAILING_PADDING: Final = re.compile(rb"[ \t\r\n\x00\x1a]*\Z")
 """Matches trailing padding from mainframes and DOS: zero bytes and Ctrl-Z."""
+_SHAPE_START: Final = re.compile(
+    rb"<((?:[\w.-]+:)?(?:AppHdr|Document|CdtTrfTxInf))(?:\s[^<>]*)?(?<!/)>"
+)
+
+ReadAhead = Callable[[re.Match[bytes], int], int]
+"""Gets the match of a start tag that has just been reported, and its depth. It returns the offset
+of the end tag if it needs no events for the content, or else 0.
+"""
 
 _ERROR_CODES: Final = expat.errors.codes
 _MORE_CONTENT_ERRORS: Final = {
@@ -63,19 +71,15 @@ class Listener(Protocol):
     def end(self) -> None: ...
 
 
-def parse(chunks: Iterable[bytes], listener: Listener) -> None:
-    """Parse a whole file and pass its events to `listener`.
+def parse_incrementally(
+    chunks: Iterable[bytes], listener: Listener, read_ahead: ReadAhead | None = None
+) -> Iterator[None]:
+    """Pass a file's events to `listener`, and yield after each chunk so that it can be drained.
 
     Raises:
         Unreadable: The file is malformed, unsafe, truncated or over a limit. All events received so
             far must then be discarded.
     """
-    for _ in parse_incrementally(chunks, listener):
-        pass
-
-
-def parse_incrementally(chunks: Iterable[bytes], listener: Listener) -> Iterator[None]:
-    """Parse like `parse`, but yield after each chunk so that the caller can collect results."""
     document: _DocumentParser | None = None
     line, document_count = 1, 0
     for text, encoding, is_last in _decode_chunks(chunks):
@@ -101,7 +105,7 @@ def parse_incrementally(chunks: Iterable[bytes], listener: Listener) -> Iterator
                     listener, line, None if document_count == 1 else encoding
                 )
                 offset = start
-            remainder = document.feed(chunk, offset, is_last)
+            remainder = document.feed(chunk, offset, is_last, read_ahead)
             if remainder is None:
                 break
             chunk, offset = remainder
@@ -149,15 +153,19 @@ class _DocumentParser:
         self._depth = 0
         self._root_closed = False
         self._bytes_fed = 0
+        self._start_tag_index = -1
         self._previous_chunk = b""
         parser = expat.ParserCreate("UTF-8", SEPARATOR)
         parser.buffer_text = True
         parser.XmlDeclHandler = self._on_declaration
         parser.StartDoctypeDeclHandler = self._on_doctype
-        parser.StartElementHandler = self._on_start_element
-        parser.EndElementHandler = self._on_end_element
-        parser.CharacterDataHandler = listener.on_text
         self._parser = parser
+        self._report_events(True)
+
+    def _report_events(self, is_on: bool) -> None:
+        self._parser.StartElementHandler = self._on_start_element if is_on else None
+        self._parser.EndElementHandler = self._on_end_element if is_on else None
+        self._parser.CharacterDataHandler = self._listener.on_text if is_on else None
 
     @property
     def line(self) -> int:
@@ -173,7 +181,9 @@ class _DocumentParser:
         del self._parser
         return line
 
-    def feed(self, chunk: bytes, offset: int, is_last: bool) -> tuple[bytes, int] | None:
+    def feed(
+        self, chunk: bytes, offset: int, is_last: bool, read_ahead: ReadAhead | None
+    ) -> tuple[bytes, int] | None:
         """Parse the next chunk of the file, starting at offset `offset`.
 
         If another XML document begins in the chunk, return (chunk, offset of that document).
@@ -181,7 +191,8 @@ class _DocumentParser:
         """
         self._starts_with_tag = self._starts_with_tag or chunk[offset : offset + 1] == b"<"
         try:
-            self._parser.Parse(memoryview(chunk)[offset:], is_last)
+            rest = offset if read_ahead is None else self._feed_shapes(chunk, offset, read_ahead)
+            self._parser.Parse(memoryview(chunk)[rest:], is_last)
         except expat.ExpatError as error:
             if not self._root_closed or error.code not in _MORE_CONTENT_ERRORS:
                 raise self._convert_expat_error(error) from None
@@ -190,6 +201,21 @@ class _DocumentParser:
         self._bytes_fed += len(chunk) - offset
         self._previous_chunk = chunk
         return None
+
+    def _feed_shapes(self, chunk: bytes, offset: int, read_ahead: ReadAhead) -> int:
+        """Parse up to each element that may have a known shape, and return the offset reached."""
+        chunk_index = self._bytes_fed - offset
+        while start := _SHAPE_START.search(chunk, offset, offset + bounds.SHAPE_BYTES_MAX):
+            self._parser.Parse(chunk[offset : start.end()], False)
+            offset = start.end()
+            if self._start_tag_index != chunk_index + start.start():
+                break  # It is in a comment or CDATA, which Expat may rescan at each call.
+            if end := read_ahead(start, self._depth):
+                self._report_events(False)
+                self._parser.Parse(chunk[offset:end], False)
+                self._report_events(True)
+                offset = end
+        return offset
 
     def _convert_expat_error(self, error: expat.ExpatError) -> Unreadable:
         line = self._line_offset + error.lineno
@@ -234,6 +260,7 @@ class _DocumentParser:
         if not self._depth:
             self._check_encoding()
         self._depth += 1
+        self._start_tag_index = self._parser.CurrentByteIndex
         if self._depth > bounds.DEPTH_MAX:
             raise Unreadable(
                 f"Line {self.line} is nested more than {bounds.DEPTH_MAX} elements deep."

@@ -17,6 +17,7 @@ from sqlalchemy import Connection
 
 from tallystick.common import tracing
 from tallystick.common.clock import unix_ms
+from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent
@@ -116,6 +117,7 @@ class EnvelopeReceiver:
         self._own_agent = own_agent
         self._clock_ms = clock_ms
         self._exponents = {asset.code: asset.exponent for asset in books.genesis.assets}
+        self._shapes_by_bank: dict[int, ShapeCache] = {}
         self._read_slots = asyncio.Semaphore(CONCURRENT_READS_MAX)
         self._processing_slots = asyncio.Semaphore(CONCURRENT_ENVELOPES_MAX)
 
@@ -163,8 +165,9 @@ class EnvelopeReceiver:
         batch = await asyncio.to_thread(
             verify_and_decrypt_envelope, envelope, self._own.decryption_keys
         )
-        valid, rejections = await asyncio.to_thread(self._validate_batch, batch)
         sender = envelope.card
+        shapes = self._shapes_by_bank.setdefault(sender.bank, ShapeCache())
+        valid, rejections = await asyncio.to_thread(self._validate_batch, batch, shapes)
         payments = [(item, parsed) for item, parsed in valid if isinstance(item, AnnouncedPayment)]
         rejections |= await self._books.run_query(
             find_account_mismatches, sender.bank, own_descriptor.bank, payments, self._directory
@@ -215,7 +218,7 @@ class EnvelopeReceiver:
         }
 
     def _validate_batch(
-        self, batch: Batch
+        self, batch: Batch, shapes: ShapeCache
     ) -> tuple[list[ValidatedMessage], dict[bytes, RejectedMessage]]:
         """Validate each message of a batch, and return the valid ones and the rejections."""
         valid: list[ValidatedMessage] = []
@@ -225,7 +228,7 @@ class EnvelopeReceiver:
         messages: tuple[AnnouncedPayment | Notice, ...] = (*batch.payments, *notices)
         for item in messages:
             if isinstance(item, AnnouncedPayment):
-                result = validate_announced_payment(item, self._exponents, now_ms)
+                result = validate_announced_payment(item, self._exponents, now_ms, shapes)
             else:
                 result = validate_notice(item)
             if isinstance(result, Message):

@@ -22,6 +22,7 @@ from sqlalchemy import Connection
 
 from tallystick.common import tracing
 from tallystick.network.iso20022.errors import Unreadable
+from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.messages import Message, iter_messages
 from tallystick.network.proofs.uetr_ids import ids_for_uetr
 from tallystick.network.wire.errors import OperationalError
@@ -36,22 +37,13 @@ from tallystick.services.iso.intake.duplicates import (
 from tallystick.services.iso.intake.legacy_orders import LegacyOrders, index_legacy_orders
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
 from tallystick.services.iso.messages.execution_dates import FUTURE_DATE, find_future_date_error
-from tallystick.services.iso.messages.file_rejection import (
-    FileRejection,
-)
-from tallystick.services.iso.messages.message_ids import (
-    derive_message_key,
-)
+from tallystick.services.iso.messages.file_rejection import FileRejection
+from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
-from tallystick.services.iso.store.order_files import (
-    add_file_summaries,
-)
+from tallystick.services.iso.store.order_files import add_file_summaries
 from tallystick.services.iso.store.original_payments import read_original_subjects
-from tallystick.services.iso.store.stored_messages import (
-    NewMessage,
-    encrypt_messages,
-)
+from tallystick.services.iso.store.stored_messages import NewMessage, encrypt_messages
 from tallystick.services.iso.store.tables import State
 from tallystick.services.personal_data.vault import Vault
 
@@ -124,6 +116,7 @@ class Intake:
         self._now_ms = now_ms
         self._zone = zone
         self._lock = asyncio.Lock()
+        self._shapes = ShapeCache()
         self._requests = CallBatcher(self._ingest_requests, SMALL_FILES_MAX)
 
     async def begin(self) -> None:
@@ -160,7 +153,7 @@ class Intake:
             OperationalError: The store failed. No later file is stored, so the order is kept.
         """
         files = zip(contents, traceparents or repeat(""), strict=False)
-        for group in await asyncio.to_thread(list, _group_independent_files(files)):
+        for group in await asyncio.to_thread(list, _group_independent_files(files, self._shapes)):
             if isinstance(group, Exception):
                 yield _to_rejection_or_error(group)
             else:
@@ -265,7 +258,7 @@ class Intake:
             await self._database.write(message_store.add_messages, file, rows, self._now_ms())
             return len(rows)
 
-        messages = add_file_summaries(iter_messages(chunks))
+        messages = add_file_summaries(iter_messages(chunks, shapes=self._shapes))
         legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
         now, total = self._local_time(), 0
         while batch := await asyncio.to_thread(list, islice(messages, MESSAGES_PER_TRANSACTION)):
@@ -335,7 +328,7 @@ class Intake:
 
 
 def _group_independent_files(
-    files: Iterable[tuple[bytes, str]],
+    files: Iterable[tuple[bytes, str]], shapes: ShapeCache
 ) -> Iterator[list[_SmallFile] | Exception]:
     """Parse files, and yield them in order: an error for an unreadable one, and otherwise groups
     that can share a transaction.
@@ -347,7 +340,7 @@ def _group_independent_files(
     group_keys = set[bytes]()
     for content, traceparent in files:
         try:
-            messages = list(add_file_summaries(iter_messages([content])))
+            messages = list(add_file_summaries(iter_messages([content], shapes=shapes)))
             valid = [message for message in messages if not message.faults]
             keys = set(map(derive_message_key, valid))
             related_keys = keys.union(*map(_list_referenced_ids, valid))

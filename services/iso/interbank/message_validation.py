@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from tallystick.network.iso20022.errors import Unreadable
+from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import (
     BankTransfer,
@@ -32,13 +33,13 @@ def build_rejection(id_: bytes, code: str, text: str) -> RejectedMessage:
 
 
 def validate_announced_payment(
-    announced: AnnouncedPayment, exponents: Mapping[str, int], now_ms: int
+    announced: AnnouncedPayment, exponents: Mapping[str, int], now_ms: int, shapes: ShapeCache
 ) -> Message | RejectedMessage:
     """Validate an announced payment, and return its message or the rejection.
 
     `exponents` maps each asset to its number of decimal places in the genesis document.
     """
-    message = _parse_message(announced.payment, announced.name, announced.document)
+    message = _parse_message(announced.payment, announced.name, announced.document, shapes)
     if isinstance(message, RejectedMessage):
         return message
     content = message.content
@@ -67,9 +68,11 @@ def validate_notice(notice: Notice) -> Message | RejectedMessage:
     return message
 
 
-def _parse_message(id_: bytes, name: str, document: bytes) -> Message | RejectedMessage:
+def _parse_message(
+    id_: bytes, name: str, document: bytes, shapes: ShapeCache | None = None
+) -> Message | RejectedMessage:
     try:
-        messages = read([document])
+        messages = read([document], shapes=shapes)
     except Unreadable as error:
         return build_rejection(id_, "FF01", error.sentence)
     (message, *others) = messages

@@ -11,6 +11,7 @@ from typing import Final
 
 from tallystick.network.iso20022.business_rules import find_address_errors
 from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.iso20022.versions import PAIN_001_2009, convert_from_2009
@@ -58,6 +59,7 @@ _COPIED_ELEMENTS: Final = (
 _PAYMENT_TYPE: Final = ("InstrPrty", "SvcLvl", "LclInstrm", "CtgyPurp")
 _IDENTIFIED: Final = re.compile(r"<(?:BICFI|ClrSysMmbId)>")
 _NOT_PROVIDED: Final = "<FinInstnId><Othr><Id>NOTPROVIDED</Id></Othr></FinInstnId>"
+_SHAPES: Final = ShapeCache()
 
 Elements = dict[str, list[str]]
 
@@ -112,7 +114,7 @@ def build_pacs008(
         *("".join(elements.get(tag, [])) for tag in _COPIED_ELEMENTS),
     )
     text = document_element(MESSAGE_NAME, parent_element("FIToFICstmrCdtTrf", header, transaction))
-    (message,) = read([text.encode()])
+    (message,) = read([text.encode()], shapes=_SHAPES)
     if message.faults:
         return DeliveryFailure(
             "FF01", f"The order cannot be converted to a valid pacs.008: {message.faults[0]}"
