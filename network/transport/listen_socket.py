@@ -5,14 +5,20 @@ without IPv4. A name means those of its addresses that the machine has.
 """
 
 import asyncio
+import ctypes
 import errno
+import mmap
 import os
 import socket
 from collections.abc import Callable
 from functools import partial
 from ssl import SSLContext
+from typing import Final
 
 from tallystick.common.address import find_loopback, has_local_address, is_ip_address
+
+TLS_BUFFER_BYTES: Final = 256 * 1024
+"""Size of the read buffer that uvloop allocates for each TLS connection."""
 
 
 async def listen(
@@ -31,7 +37,7 @@ async def listen(
     """
     create_server = partial(
         asyncio.get_running_loop().create_server,
-        protocol,
+        protocol if context is None else partial(_create_tls_protocol, protocol, ctypes.CDLL(None)),
         ssl=context,
         ssl_handshake_timeout=handshake_seconds_max,
         backlog=backlog,
@@ -40,6 +46,24 @@ async def listen(
     if len(addresses) == 1:
         return await create_server(sock=bind_socket(addresses[0], port))
     return await create_server(addresses, port)
+
+
+def _create_tls_protocol(
+    create: Callable[[], asyncio.Protocol], libc: ctypes.CDLL
+) -> asyncio.Protocol:
+    """Create a protocol, and release the heap pages that its TLS buffer is about to get.
+
+    The buffer is mostly unused, but would keep freed pages resident. `malloc` reuses the block that
+    was freed last. Unlike `malloc_trim`, this takes constant time and leaves the other pages alone.
+    """
+    protocol = create()
+    libc.malloc.restype = ctypes.c_void_p
+    if block := libc.malloc(ctypes.c_size_t(TLS_BUFFER_BYTES)):
+        first_page = ctypes.c_void_p(block + -block % mmap.PAGESIZE)
+        size = ctypes.c_size_t(TLS_BUFFER_BYTES - mmap.PAGESIZE)
+        libc.madvise(first_page, size, mmap.MADV_DONTNEED)
+        libc.free(ctypes.c_void_p(block))
+    return protocol
 
 
 def resolve_listen_host(host: str) -> list[str]:
