@@ -10,6 +10,7 @@ import tomllib
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass
+from datetime import date
 from difflib import get_close_matches
 from functools import reduce
 from operator import or_
@@ -29,6 +30,7 @@ _EXPECTED: Final[Mapping[Any, str]] = {
     int: "an integer",
     str: "a quoted string",
     bool: "true or false",
+    date: "a date such as 2027-01-04",
     Path: "a quoted path",
     KeySource: "a quoted path, pkcs11: URI or command:",
     tuple[str, ...]: "a list of quoted strings",
@@ -253,7 +255,7 @@ def _convert(hint: Any, value: object) -> object:
     """
     if type(value) is hint:
         return value
-    if hint is int and isinstance(value, bool):
+    if (hint is int and isinstance(value, bool)) or (hint is date and isinstance(value, int)):
         return None
     from pydantic import TypeAdapter, ValidationError  # slow to import, and rarely needed
 

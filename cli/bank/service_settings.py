@@ -112,6 +112,8 @@ def _build_gateway_settings(
         "password": password_file,
         "valid_for_s": min(_VALID_FOR_S, context.wallet.terms.max_validity_ms // 1_000),
         "deliver_to": settings.deliver_to or ("https" if settings.instance else None),
+        "group_entries_from": settings.group_entries_from and str(settings.group_entries_from),
+        "group_entries_until": settings.group_entries_until and str(settings.group_entries_until),
         "may_wait": True,
         "hold_back_hits": True,
         "request_approval": True,

@@ -8,6 +8,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, fields, replace
+from datetime import date
 from difflib import get_close_matches
 from ipaddress import ip_address
 from pathlib import Path
@@ -149,6 +150,10 @@ class BankSettings:
     """A copy of the services. Several share a PostgreSQL `database`, and `gateway` is then the
     address of their load balancer.
     """
+    group_entries_from: date | None = None
+    """The first day on which your gateway writes one camt.054 per account and block."""
+    group_entries_until: date | None = None
+    """The last such day. Set it to return to one camt.054 per entry."""
 
 
 _AMOUNTS: Final = tuple(setting.name for setting in fields(AssetSettings) if setting.name != "code")
@@ -174,6 +179,8 @@ class SettingsFile:
         self._check_identity()
         self._check_people()
         self._check_instances()
+        if (settings.group_entries_until or date.max) < (settings.group_entries_from or date.max):
+            self.report("group_entries_until", "requires a group_entries_from that is not later")
         if not self.settings.lists:
             self.report("lists", 'name a sanctions list, such as ofac-sdn = "lists/ofac"')
         if not 1 <= len(self.settings.asset) <= bounds.SIGNING_LIMITS_MAX:

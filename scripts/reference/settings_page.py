@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator
 from dataclasses import MISSING, Field, fields, is_dataclass
+from datetime import date
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
@@ -38,6 +39,7 @@ _TYPES: Final[dict[Any, str]] = {
     int: "integer",
     str: "string",
     bool: "boolean",
+    date: "date",
     Path: "path",
     ExternalKey: "key URI",
     tuple[str, ...]: "list of strings",

@@ -6,6 +6,7 @@ Secrets are kept in separate files.
 
 import re
 from dataclasses import dataclass, field
+from datetime import date
 from pathlib import Path
 from typing import Final, Literal
 
@@ -132,6 +133,12 @@ class IsoConfig:
     """Whether the gateway writes its output to `folder`, or the payment hub fetches it from
     `/v1/iso20022/outbox`.
     """
+    group_entries_from: date | None = None
+    """The first day on which an account's entries of one block share a camt.054. If unset, each
+    entry has its own.
+    """
+    group_entries_until: date | None = None
+    """The last day on which entries are grouped. Set it to turn grouping off again."""
 
     @property
     def limits(self) -> LimitTable:
@@ -188,6 +195,8 @@ def _find_config_errors(config: IsoConfig) -> list[str]:
         errors.append('a customer_limit with action = "hold" requires may_wait = true')
     if config.deliver_to == "https" and not config.listen:
         errors.append('deliver_to = "https" requires a `listen` address')
+    if (config.group_entries_until or date.max) < (config.group_entries_from or date.max):
+        errors.append("group_entries_until requires a group_entries_from that is not later")
     if config.listen:
         errors += find_address_errors("listen", config.listen)
     return errors

@@ -37,11 +37,7 @@ from tallystick.services.books.database.shard import record_or_check_shard
 from tallystick.services.books.database.shard_access import check_bank_on_shard
 from tallystick.services.books.database.store.migration_runner import check_migration_allowed
 from tallystick.services.books.database.time_zones import load_time_zone
-from tallystick.services.db.connections import (
-    Database,
-    SqliteDatabase,
-    write_when_reachable,
-)
+from tallystick.services.db.connections import Database, SqliteDatabase, write_when_reachable
 from tallystick.services.db.leases import Lease
 from tallystick.services.iso.api import ERROR_STYLE, GatewayApiDependencies, make_iso_app
 from tallystick.services.iso.config import IsoConfig
@@ -353,6 +349,8 @@ async def _start_notifier(
         return None
     accounts = frozenset({account}) if config.entries == "account" else None
     notifier = Notifier(reporter, NotificationOutbox(reporter.books.database, outbox), accounts)
+    notifier.grouped_days = config.group_entries_from, config.group_entries_until
+    notifier.is_fetched = outbox.folder is None
     outbox.register("booked", notifier.load_contents)
     with suppress(OperationalError, Refused):  # the notifier retries and logs the error
         await notifier.start()

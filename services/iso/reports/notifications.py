@@ -1,13 +1,14 @@
-"""Sends the payment hub one camt.054 per booked entry, in ledger order.
+"""Sends the payment hub one camt.054 per booked entry, or per account and block, in ledger order.
 
-Names are derived from the ledger position, so a regenerated notification has the same id. `outbox`
-tracks progress.
+Names and groups depend only on the ledger and the settings, so a regenerated notification has the
+same id. `outbox` tracks progress.
 """
 
 import asyncio
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from datetime import date
 from hashlib import sha256
 from typing import Final, Protocol
 
@@ -41,6 +42,8 @@ PAUSE_PER_FILE_S: Final = 0.05
 """The pause grows with the batch, because it saves little while there are few payments."""
 ENTRIES_PER_BATCH: Final = 1_000
 """Number of entries per batch. A batch is synced to disk together."""
+GROUP_SPAN: Final = 500
+"""A block's positions are grouped in spans of this many. Changing it changes notifications' ids."""
 DETAILS_WAIT_S: Final = 10.0
 """How long a credit waits for its message to be screened, before it is notified without details."""
 RETRY_S: Final = 1.0
@@ -77,6 +80,10 @@ class Notifier:
     """The position after which a new outbox starts, or None to start at the latest block."""
     ending: asyncio.Event = field(default_factory=asyncio.Event)
     """Set this event to stop after the current batch."""
+    grouped_days: tuple[date | None, date | None] = None, None
+    """The first and last day on which entries are grouped."""
+    is_fetched: bool = False
+    """Whether only ids are published, because `load_contents` builds each file on delivery."""
     _blocked_reason: str = ""
     _is_caught_up: bool = False
     _file_count: int = 0
@@ -144,19 +151,38 @@ class Notifier:
         query: PaymentQuery | None = PaymentQuery(
             after=position, newest_first=False, limit=LIMIT_MAX
         )
-        while query is not None and len(lines) < ENTRIES_PER_BATCH:
+        until = position
+        while query is not None and (len(lines) < ENTRIES_PER_BATCH or until <= position):
             page = list_entries(snapshot, reporter.viewer, query)
             lines += page.lines
             query = query.next(page)
+            until = self._round_down(query.after) if query and query.after else latest_position
         self._is_caught_up = query is None
+        lines = [line for line in lines if line.place <= until]
         if self.accounts is not None:
             lines = [line for line in lines if line.account in self.accounts]
-        cursor = None if query is None else query.after
-        entries = build_booked_entries(snapshot, reporter.known, lines, reporter.zone)
+        entries = build_booked_entries(
+            snapshot, reporter.known, lines, reporter.zone, has_details=not self.is_fetched
+        )
         if (awaited := self._find_awaited_credit(entries)) is not None:
-            entries = [booked for booked in entries if booked.line.place < awaited]
-            cursor = decode_position(awaited.position - 1)
-        return list(self._build_files(snapshot, entries)), cursor or latest_position
+            until = self._round_down(decode_position(awaited.position - 1))
+            entries = [booked for booked in entries if booked.line.place <= until]
+        groups = _group_entries(entries, lambda booked: self._is_grouped(booked, position))
+        return [
+            ReportFile(name, b"" if self.is_fetched else self._build_file(name, group))
+            for name, group in _name_groups(snapshot, groups).items()
+        ], until
+
+    def _round_down(self, until: LedgerPosition) -> LedgerPosition:
+        """Return the last position up to `until` at which a batch would split no group."""
+        start = _find_span_start(decode_position(until.position + 1))
+        return decode_position(start - 1) if self.grouped_days[0] else until
+
+    def _is_grouped(self, booked: BookedEntry, position: LedgerPosition) -> bool:
+        """Return whether to group an entry. A span that was begun without groups ends without."""
+        first, last = self.grouped_days
+        is_whole = _find_span_start(booked.line.place) > position.position
+        return is_whole and (first or date.max) <= booked.entry.booked.date() <= (last or date.max)
 
     async def load_contents(self, entries: Sequence[OutboxEntry]) -> Contents:
         """Build the notifications of outbox entries, with the details that may be shown now."""
@@ -168,7 +194,12 @@ class Notifier:
         reporter, latest = self.reporter, _latest_position(snapshot).position
         # After a restore, the books service may have to index the blocks again.
         indexed = [entry for entry in entries if int.from_bytes(entry.source) <= latest]
-        remaining = sorted({int.from_bytes(entry.source) for entry in indexed})
+        positions = set[int]()
+        for entry in indexed:
+            first = int.from_bytes(entry.source)
+            span_end = _find_span_start(decode_position(first)) + GROUP_SPAN
+            positions.update(range(first, span_end) if entry.bookings > 1 else [first])
+        remaining = sorted(position for position in positions if position <= latest)
         lines: list[Line] = []
         while remaining:
             query = PaymentQuery(
@@ -178,34 +209,33 @@ class Notifier:
                 limit=LIMIT_MAX,
             )
             page = list_entries(snapshot, reporter.viewer, query)
-            lines += [line for line in page.lines if line.place.position in remaining]
+            lines += [line for line in page.lines if line.place.position in positions]
             rest = query.next(page)
             read_until = latest if rest is None or rest.after is None else rest.after.position
             remaining = [position for position in remaining if position > read_until]
         booked = build_booked_entries(snapshot, reporter.known, lines, reporter.zone)
-        contents = {file.message_id: file.content for file in self._build_files(snapshot, booked)}
-        return {entry: contents.get(entry.name) for entry in indexed}
+        # The id says whether an entry is grouped, whatever this instance's settings are.
+        singles = ([item] for item in booked)
+        groups = _name_groups(snapshot, (*singles, *_group_entries(booked, lambda _: True)))
+        return {
+            entry: self._build_file(entry.name, groups[entry.name])
+            if entry.name in groups
+            else None
+            for entry in indexed
+        }
 
-    def _build_files(
-        self, snapshot: ReadSnapshot, entries: Sequence[BookedEntry]
-    ) -> Iterator[ReportFile]:
-        network_hash = genesis_hash(snapshot.genesis)
-        for booked in entries:
-            line, entry = booked.line, booked.entry
-            if not is_reportable_asset(line.asset):
-                continue
-            account_tag = sha256(network_hash + line.account).hexdigest()[:6]
-            message_id = f"054-{entry.reference}-{account_tag}"
-            report = Report(
-                NOTIFICATION,
-                message_id,
-                message_id,
-                entry.booked,
-                booked.own.account_with_currency(line.asset.code),
-                Money(line.asset.code, line.asset.exponent),
-                (entry,),
-            )
-            yield ReportFile(message_id, build_report_file(self.reporter.by.agent, report))
+    def _build_file(self, message_id: str, group: Sequence[BookedEntry]) -> bytes:
+        first, asset = group[0], group[0].line.asset
+        report = Report(
+            NOTIFICATION,
+            message_id,
+            message_id,
+            first.entry.booked,
+            first.own.account_with_currency(asset.code),
+            Money(asset.code, asset.exponent),
+            [booked.entry for booked in group],
+        )
+        return build_report_file(self.reporter.by.agent, report)
 
     def _find_awaited_credit(self, entries: Sequence[BookedEntry]) -> LedgerPosition | None:
         """Return the first credit whose message is being screened, unless that takes too long."""
@@ -215,6 +245,34 @@ class Notifier:
         if self._awaited is None or self._awaited[0] != place:
             self._awaited = place, time.monotonic()
         return place if time.monotonic() - self._awaited[1] < DETAILS_WAIT_S else None
+
+
+def _find_span_start(place: LedgerPosition) -> int:
+    return place.position - place.index % GROUP_SPAN
+
+
+def _group_entries(
+    entries: Iterable[BookedEntry], is_grouped: Callable[[BookedEntry], bool]
+) -> Iterable[list[BookedEntry]]:
+    """Return the entries of each notification, in the order of their first entries."""
+    groups: dict[object, list[BookedEntry]] = {}
+    for number, booked in enumerate(entries):
+        key = booked.line.account, booked.line.asset.code, _find_span_start(booked.line.place)
+        groups.setdefault(key if is_grouped(booked) else number, []).append(booked)
+    return groups.values()
+
+
+def _name_groups(
+    snapshot: ReadSnapshot, groups: Iterable[list[BookedEntry]]
+) -> dict[str, list[BookedEntry]]:
+    """Return the reportable groups by message id. The id of several entries ends in their count."""
+    network_hash, named = genesis_hash(snapshot.genesis), dict[str, list[BookedEntry]]()
+    for group in groups:
+        if is_reportable_asset(group[0].line.asset):
+            account_tag = sha256(network_hash + group[0].line.account).hexdigest()[:6]
+            count = f"-n{len(group)}" if len(group) > 1 else ""
+            named[f"054-{group[0].entry.reference}-{account_tag}{count}"] = group
+    return named
 
 
 def _latest_position(snapshot: ReadSnapshot) -> LedgerPosition:

@@ -170,10 +170,12 @@ def build_booked_entries(
     lines: Sequence[Line],
     zone: ZoneInfo,
     day: date | None = None,
+    has_details: bool = True,
 ) -> list[BookedEntry]:
     """Convert history lines to entries, in order, skipping lines that change no booked balance.
 
-    `day` is the business date of all the lines, if the caller knows it.
+    `day` is the business date of all the lines, if the caller knows it. Without `has_details`, no
+    message is decrypted.
     """
     booked = [
         (line, amount_minor)
@@ -188,7 +190,7 @@ def build_booked_entries(
     }
     dates = {block: get_business_date(snapshot, *block, zone) for block in blocks}
     entries = []
-    for item in build_entries(snapshot, data_source, booked, zone):
+    for item in build_entries(snapshot, data_source, booked, zone, has_details):
         entry_date = day or dates.get((item.line.asset.code, item.line.place.height))
         if entry_date is None:
             entries.append(item)
@@ -202,6 +204,7 @@ def build_entries(
     data_source: ReportDataSource,
     amounts: Sequence[tuple[Line, int]],
     zone: ZoneInfo,
+    has_details: bool = True,
 ) -> list[BookedEntry]:
     """Return an entry for each line and its signed amount, with the details of its payment."""
     account_ids = {line.account for line, _ in amounts}
@@ -213,7 +216,8 @@ def build_entries(
         if (payment := _to_reported_payment(line, amount_minor, sides)) is not None
     }
     withheld = data_source.withheld(snapshot.connection, payments)
-    messages = data_source.messages(snapshot.connection, payments - withheld.keys())
+    shown = payments - withheld.keys() if has_details else set()
+    messages = data_source.messages(snapshot.connection, shown)
     entries = []
     for line, amount_minor in amounts:
         details = _build_ledger_details(line, amount_minor, sides)

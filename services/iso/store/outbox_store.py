@@ -5,6 +5,7 @@ commit their numbers out of order.
 """
 
 from collections.abc import Collection, Iterable, Sequence
+from itertools import accumulate
 from typing import Final, Literal, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, delete, exists, func, select, update
@@ -19,6 +20,9 @@ from tallystick.services.personal_data.person_keys import batched
 Kind = Literal["out", "received", "booked"]
 """Responses, messages from other banks, and notifications. Each is also the name of a folder."""
 KINDS: Final[tuple[Kind, ...]] = ("out", "received", "booked")
+
+BOOKINGS_MAX: Final = 5_000
+"""Number of booked entries after which no further message is loaded at the same time."""
 
 
 class OutboxEntry(NamedTuple):
@@ -46,6 +50,11 @@ class OutboxEntry(NamedTuple):
     @property
     def file_name(self) -> str:
         return f"{self.name}.xml"
+
+    @property
+    def bookings(self) -> int:
+        """The number of booked entries in a grouped notification, or else 1."""
+        return int(self.name.partition("-n")[2] or 1) if self.kind == "booked" else 1
 
 
 def add_entries(
@@ -84,6 +93,8 @@ def list_due_entries(
     """Return the oldest unclaimed entries. With `claim_ms`, hide them for that long."""
     conditions = OUTBOX.c.kind.in_(kinds), OUTBOX.c.due_ms <= now_ms
     entries = _read_entries(connection, *conditions, limit=limit, should_lock=claim_ms > 0)
+    totals = accumulate((entry.bookings for entry in entries), initial=0)
+    entries = [entry for entry, total in zip(entries, totals, strict=False) if total < BOOKINGS_MAX]
     if claim_ms and entries:
         postpone_entries(connection, [entry.id for entry in entries], now_ms + claim_ms)
     return entries

@@ -1,6 +1,7 @@
 """Tests for bank.toml, the merging of generated settings, and the files that `bank setup` signs."""
 
 import tomllib
+from datetime import date
 
 import pytest
 from msgspec import structs
@@ -70,6 +71,13 @@ def test_customer_limits_are_checked_with_their_lines(tmp_path) -> None:
     line = TEXT.count("\n") + 2
     assert asset.startswith(f"bank.toml: line {line}: customer_limit.asset: 'UDS' is not an asset")
     assert customer.startswith(f"bank.toml: line {line + 2}: customer_limit.customer: the IBAN ")
+
+
+def test_grouping_days_are_checked(tmp_path) -> None:
+    settings = load(tmp_path, "group_entries_from = 2027-01-04\n" + TEXT)
+    assert settings.group_entries_from == date(2027, 1, 4)
+    (problem,) = list_problems(tmp_path, "group_entries_until = 2027-01-04\n" + TEXT)
+    assert "line 1: group_entries_until: requires a group_entries_from" in problem
 
 
 def test_amounts_are_normalized_and_defaults_are_safe(tmp_path) -> None:

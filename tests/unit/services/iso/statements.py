@@ -87,7 +87,9 @@ def fetch_pages(
     return [parse_page(file) for file in populated_books.run(generate_files())]
 
 
-async def open_notifier(reporter, folder, accounts=None, begin=None, is_new=True, now_ms=1):
+async def open_notifier(
+    reporter, folder, accounts=None, begin=None, is_new=True, now_ms=1, days=(None, None)
+):
     """Return a notifier and its outbox. Without a folder, the outbox must be fetched."""
     database = reporter.books.database
     if is_new:  # tests share their books
@@ -95,13 +97,16 @@ async def open_notifier(reporter, folder, accounts=None, begin=None, is_new=True
             await database.write(lambda connection, table=table: connection.execute(table.delete()))
     outbox = Outbox(database, lambda: now_ms, folder)
     notifier = Notifier(reporter, NotificationOutbox(database, outbox), accounts, begin)
+    notifier.grouped_days, notifier.is_fetched = days, folder is None
     outbox.register("booked", notifier.load_contents)
     await outbox.flush()
     return notifier, outbox
 
 
-async def write_notifications(reporter, folder, accounts=None, begin=None, is_new=True, now_ms=1):
+async def write_notifications(
+    reporter, folder, accounts=None, begin=None, is_new=True, now_ms=1, days=(None, None)
+):
     """Run a notifier until it is idle, and return the files in its folder."""
-    notifier, _ = await open_notifier(reporter, folder, accounts, begin, is_new, now_ms)
+    notifier, _ = await open_notifier(reporter, folder, accounts, begin, is_new, now_ms, days)
     await notifier.run(once=True)
     return sorted(folder.glob("booked/*.xml"))

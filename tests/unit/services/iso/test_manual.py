@@ -3,11 +3,14 @@
 import re
 import shlex
 from dataclasses import fields
+from datetime import date
 from pathlib import Path
 
+import pytest
 from typer.main import get_command
 
 from tallystick import __main__ as command
+from tallystick.server.config import ConfigError
 from tallystick.services.iso.config import IsoConfig, load_config
 
 PAGE = (Path(__file__).parents[4] / "docs/guides/iso20022-gateway.md").read_text()
@@ -22,6 +25,21 @@ def test_example_config_loads(tmp_path):
     config = load_config(tmp_path / "iso.toml")
     assert (config.bic, config.hand_over) == ("BANKDEFF", True)
     assert config.folder == tmp_path / "messages"
+
+
+def test_grouping_days_are_dates_in_order(tmp_path):
+    def load(first, last):
+        days = f"group_entries_from = {first}\ngroup_entries_until = {last}\n"
+        (tmp_path / "iso.toml").write_text(days + find_code_block("toml"))
+        return load_config(tmp_path / "iso.toml")
+
+    config = load("2027-01-04", '"2027-01-04"')
+    assert config.group_entries_from == config.group_entries_until == date(2027, 1, 4)
+    with pytest.raises(ConfigError, match="group_entries_from that is not later"):
+        load("2027-01-04", "2027-01-03")
+    for invalid in ("true", "0", '"4.1.2027"'):
+        with pytest.raises(ConfigError, match="expected a date such as 2027-01-04"):
+            load(invalid, "2027-01-04")
 
 
 def test_settings_table_matches_config_fields():

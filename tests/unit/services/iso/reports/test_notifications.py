@@ -2,8 +2,12 @@
 empties the directory.
 """
 
+import os
+import re
 import shutil
 from collections import Counter
+from dataclasses import replace
+from datetime import date
 from pathlib import Path
 
 import pytest
@@ -18,13 +22,16 @@ from tallystick.services.iso.reports import notifications
 from tallystick.services.iso.reports import outbox as notification_outbox
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.legacy_output import take_over_output
+from tallystick.services.iso.reports.report_entries import UNAPPLIED_NOTE, NoReportData
+from tallystick.services.iso.store import outbox_store
 from tallystick.services.iso.store.tables import NOTIFIED
 from tests.books.ledgers import ALDER, FakeLedger
-from tests.books.statement_scenario import build_statement_scenario
+from tests.books.statement_scenario import build_statement_scenario, list_closed_days
 from tests.unit.services.books.queries.conftest import PopulatedBooks
 from tests.unit.services.iso.statements import open_notifier, write_notifications
 
 START_POSITION = LedgerPosition(0, 0)
+NEVER, ALWAYS = (None, None), (date.min, None)
 
 
 def fake_ledger() -> FakeLedger:
@@ -132,8 +139,15 @@ def test_superseded_instance_adds_no_notification(
     assert consume(tmp_path / "frozen") == []
 
 
-def test_block_without_notification_saves_no_position(populated_books, reporter, tmp_path):
-    populated_books.run(write_notifications(reporter, tmp_path, frozenset(), START_POSITION))
+def test_block_without_notification_syncs_nothing(populated_books, reporter, tmp_path, monkeypatch):
+    notifier, _ = populated_books.run(
+        open_notifier(reporter, tmp_path, frozenset(), START_POSITION)
+    )
+    populated_books.run(notifier.start())
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "fsync", pytest.fail)
+        patch.setattr(type(populated_books.books.database), "write_durably", pytest.fail)
+        assert populated_books.run(notifier.step())
     database = populated_books.books.database
     rows = populated_books.run(database.read(lambda db: db.execute(NOTIFIED.select()).all()))
     assert [row.position for row in rows] == [START_POSITION.position]
@@ -196,3 +210,122 @@ def test_only_selected_accounts_are_notified(populated_books, reporter, tmp_path
     assert len(files) == sum(
         account == alice for _, account, *_ in build_statement_scenario().bookings
     )
+
+
+def list_entries_xml(files) -> list[tuple[bytes, bytes]]:
+    """Return each entry of the notifications as it is written, with its account and currency."""
+    return sorted(
+        (re.search(rb"(?s)<Acct>.*?</Acct>", content)[0], entry)
+        for content in files.values()
+        for entry in re.findall(rb"(?s)<Ntry>.*?</Ntry>", content)
+    )
+
+
+@pytest.fixture
+def write_files(populated_books, reporter, tmp_path_factory):
+    """Notify the whole ledger in a new folder, as after a restore, and return the files by name."""
+
+    def write(days, reporter=reporter):
+        folder = tmp_path_factory.mktemp("booked")
+        files = write_notifications(reporter, folder, begin=START_POSITION, days=days)
+        return {file.name: file.read_bytes() for file in populated_books.run(files)}
+
+    return write
+
+
+def test_each_account_and_block_gets_one_grouped_notification(all_files, write_files):
+    files = write_files(ALWAYS)
+    assert list_entries_xml(files) == list_entries_xml(all_files)
+    groups = [
+        {(account, entry.partition(b"-")[0]) for account, entry in list_entries_xml({name: data})}
+        for name, data in files.items()
+    ]
+    assert all(len(group) == 1 for group in groups)
+    assert len(set().union(*groups)) == len(files) < len(all_files)
+    assert all(all_files.get(name, data) == data for name, data in files.items())
+
+
+def test_grouped_notifications_match_the_schema(write_files, shared_vectors):
+    path = shared_vectors / "iso20022" / "xsd" / "camt.054.001.08.xsd"
+    if not path.is_file():
+        pytest.skip(f"no published schema at {path}")
+    schema = etree.XMLSchema(etree.parse(path))
+    for content in write_files(ALWAYS).values():
+        assert schema.validate(etree.fromstring(content)), schema.error_log
+
+
+@pytest.mark.parametrize("span", [4, 500])
+def test_groups_do_not_depend_on_batches_delivery_or_the_fetching_instance(
+    populated_books, reporter, all_files, write_files, monkeypatch, span
+):
+    monkeypatch.setattr(notifications, "GROUP_SPAN", span)
+    days = list_closed_days(UTC)
+    period = days[2], days[-3]
+    expected = write_files(period)
+    assert len(write_files(ALWAYS)) < len(expected) < len(all_files)
+    assert list_entries_xml(expected) == list_entries_xml(all_files)
+    monkeypatch.setattr(notifications, "LIMIT_MAX", 3)
+    monkeypatch.setattr(notifications, "ENTRIES_PER_BATCH", 2)
+    monkeypatch.setattr(outbox_store, "BOOKINGS_MAX", 5)
+    built, build = [], notifications.build_report_file
+    monkeypatch.setattr(
+        notifications, "build_report_file", lambda *args: built.append(1) or build(*args)
+    )
+
+    async def fetch_all():
+        notifier, _ = await open_notifier(reporter, None, begin=START_POSITION, days=period)
+        await notifier.run(once=True)
+        _, outbox = await open_notifier(reporter, None, is_new=False)
+        fetched = []
+        while contents := await outbox.fetch(None, 500):
+            assert sum(content.count(b"<Ntry>") for content in list(contents.values())[:-1]) < 5
+            fetched += [(entry.file_name, content) for entry, content in contents.items()]
+            await outbox.acknowledge([entry.id for entry in contents])
+        return fetched
+
+    assert sorted(populated_books.run(fetch_all())) == sorted(expected.items())
+    assert len(built) == len(expected)
+
+
+def test_instances_with_different_settings_notify_each_entry_once(
+    populated_books, reporter, all_files, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(notifications, "LIMIT_MAX", 3)
+    monkeypatch.setattr(notifications, "ENTRIES_PER_BATCH", 2)
+
+    async def alternate():
+        for number in range(len(all_files)):
+            days, count = ALWAYS if number % 2 else NEVER, len(list(tmp_path.glob("booked/*.xml")))
+            notifier, _ = await open_notifier(
+                reporter, tmp_path, begin=START_POSITION, is_new=not number, days=days
+            )
+            while len(list(tmp_path.glob("booked/*.xml"))) == count:
+                if not await notifier.step():
+                    return
+
+    populated_books.run(alternate())
+    files = {file.name: file.read_bytes() for file in tmp_path.glob("booked/*.xml")}
+    assert list_entries_xml(files) == list_entries_xml(all_files)
+    assert len(files) < len(all_files)
+
+
+def test_withheld_credit_delays_its_whole_group_and_shows_nothing_more(
+    reporter, write_files, monkeypatch
+):
+    class Screening(NoReportData):
+        def withheld(self, connection, payments):
+            return {
+                payment: True
+                for payment in payments
+                if payment.payer_bank != ALDER and payment.amount_minor % 2
+            }
+
+    screened, complete = replace(reporter, known=Screening()), write_files(ALWAYS)
+    early = write_files(ALWAYS, screened)
+    assert 0 < len(early) < len(complete)
+    assert early.items() <= complete.items()
+    monkeypatch.setattr(notifications, "DETAILS_WAIT_S", 0)
+    late = write_files(ALWAYS, screened)
+    assert late.keys() == complete.keys()
+    assert any(UNAPPLIED_NOTE.encode() in data for name, data in late.items() if "-n" in name)
+    assert list_entries_xml(late) == list_entries_xml(write_files(NEVER, screened))
