@@ -22,11 +22,14 @@ from typing import Final
 
 from localnet.hub_traffic import HubTraffic, run_hubs
 from localnet.network import ScriptError
-from localnet.production import PRUNING_VALIDITY_S
 from localnet.production_instances import LEASES, BankInstance
 
 FAULTS: Final = ("destroy", "kill", "freeze", "cut", "failover", "restart")
 EXAMPLES_MAX: Final = 5
+VALIDITY_S: Final = 600
+"""The network's longest validity. A payment's deadline, which is at least half of it, must outlast
+an outage, and the nodes begin to prune after twice this time.
+"""
 
 
 @dataclass(slots=True)
@@ -138,7 +141,7 @@ def main(arguments: list[str]) -> int:
     print(f"seed {options.seed}; the logs are in {folder}, and are kept on failure", flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # stop the servers
     try:
-        with run_hubs(folder, options.seed, options.confidential, PRUNING_VALIDITY_S) as traffic:
+        with run_hubs(folder, options.seed, options.confidential, VALIDITY_S) as traffic:
             campaign = Campaign(traffic, random.Random(f"faults {options.seed}"), options.outage)
             problems = campaign.run(options.minutes, options.rate)
     except ScriptError as error:
