@@ -17,7 +17,7 @@ from localnet.gateway import BICS
 from localnet.network import BUSY_S, http_get, run_tallystick, wait_until
 
 SCRAPE_INTERVAL = "2s"
-RATE_INTERVAL = "20s"
+RATE_INTERVAL = "1m"
 HIT_WORDS = re.compile(r"\b(hits?|match\w*|withh\w+|paus\w+|case|structuring)\b", re.IGNORECASE)
 
 
@@ -44,11 +44,11 @@ def run_prometheus(bank: Path) -> Iterator[int]:
 
 @contextmanager
 def scrape_bank(bank: Path) -> Iterator[None]:
-    """Scrape a bank's node and services from the start of its gateway until the block ends."""
+    """Scrape a bank's node and services from their start until the block ends."""
     done = threading.Event()
 
     def scrape() -> None:
-        while not (bank / "run/gateway.log").exists():
+        while not (bank / "bank.log").exists():
             if done.wait(0.5):
                 return
         listen = {
@@ -109,7 +109,11 @@ def list_empty_panels(bank: Path) -> list[str]:
 
 def check_logs(folder: Path, orders: list[dict]) -> None:
     """Every payment is in its gateways' logs, and no log has its names, accounts or amounts."""
-    logs = {file: file.read_text() for file in folder.rglob("*.log") if file.parent.name != "db"}
+    logs = {
+        file: file.read_text()
+        for file in folder.rglob("*.log")
+        if "data" not in file.relative_to(folder).parts
+    }
     assert {"gateway", "fraud", "books", "node"} <= {file.stem for file in logs}
     values = set()
     for order in orders:

@@ -42,7 +42,9 @@ def _identify_folders(folder: Path) -> dict[Kind, str]:
     }
 
 
-def _add_unpublished_files(connection: Connection, folder_ids: dict[Kind, str], now_ms: int) -> None:
+def _add_unpublished_files(
+    connection: Connection, folder_ids: dict[Kind, str], now_ms: int
+) -> None:
     """Add what may not have been published. A final response or an incoming message that is no
     longer in its staging folder was published. Interim responses were never staged.
     """
