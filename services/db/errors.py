@@ -100,6 +100,8 @@ def postgres_error_message(error: BaseException) -> str | None:
     """Return the operator-facing message for a PostgreSQL error, or None if it is not an
     operational error.
     """
-    state = "53" if isinstance(error, PoolTimeout) else get_sqlstate(error)
+    if isinstance(error, PoolTimeout):
+        return "all of this service's database connections are busy or unresponsive: try again"
+    state = get_sqlstate(error)
     matching_prefixes = [prefix for prefix in _POSTGRES_MESSAGES if state.startswith(prefix)]
     return _POSTGRES_MESSAGES[max(matching_prefixes, key=len)] if matching_prefixes else None
