@@ -149,6 +149,13 @@ class FraudServiceStatus(Collector):
                 "Number of banks whose monitoring rules or their approval log fail verification.",
             ),
         )
+        for name, value, description in gauges:
+            yield GaugeMetricFamily(f"tallystick_fraud_{name}", description, float(value))
+        yield from self._collect_counters()
+        yield from self._collect_connection_metrics()
+        yield from self.screening.collect()
+
+    def _collect_counters(self) -> Iterator[Metric]:
         if self._published[0] != (interval := unix_ms() // ALERT_COUNT_INTERVAL_MS):
             self._published = interval, self.alert_count, self.rule_alerts
         counters = (
@@ -157,12 +164,8 @@ class FraudServiceStatus(Collector):
             ("answered", self.answered, "Scores signed before the payment was ordered."),
             ("rule_alerts", self._published[2], "Alerts of monitoring rules. Advances hourly."),
         )
-        for name, value, description in gauges:
-            yield GaugeMetricFamily(f"tallystick_fraud_{name}", description, float(value))
         for name, value, description in counters:
             yield CounterMetricFamily(f"tallystick_fraud_{name}", description, value)
-        yield from self._collect_connection_metrics()
-        yield from self.screening.collect()
 
     def _collect_connection_metrics(self) -> Iterator[Metric]:
         yield GaugeMetricFamily(
