@@ -93,31 +93,20 @@ def export_for_kubernetes(
     file: BankFile = Path(),
     *,
     out: Annotated[Path, typer.Option(metavar="DIR", help="Directory for the output.")],
-    name: Annotated[
-        str, typer.Option(help="Prefix of the Kubernetes objects (default: the folder's name).")
-    ] = "",
+    name: Annotated[str, typer.Option(help="Prefix of the objects (default: the folder).")] = "",
     with_node: Annotated[
-        bool,
-        typer.Option(
-            "--move-node",
-            help="Also pack the stopped node's ledger and signing keys for its volume, and move "
-            "its double-sign guard there. A validator then no longer starts in this folder.",
-        ),
+        bool, typer.Option("--move-node", help="Also pack the stopped node for its volume.")
     ] = False,
     mounted: Annotated[
         list[Path] | None,
-        typer.Option(
-            metavar="PATH",
-            help="A file or folder that you mount at the same path, and that no Secret gets. Can "
-            "be repeated.",
-        ),
+        typer.Option(metavar="PATH", help="Files that you mount yourself. Can be repeated."),
     ] = None,
     as_json: Json = False,
 ) -> None:
     """Write the Helm chart, and your bank's values and Secrets.
 
-    Each pod's Secret has only the files that its service needs, and none has a root key. Run this
-    command again after `bank setup` and after an upgrade.
+    Each pod's Secret has only the files that its service needs, and none has a root key. After
+    --move-node, a validator no longer starts in this folder, because its guard has moved.
     """
     from tallystick.cli.bank.kubernetes import NODE_ARCHIVE, KubernetesExport, move_node
 
@@ -131,13 +120,8 @@ def export_for_kubernetes(
     if with_node and export.node is not None:
         move_node(export.node, out / NODE_ARCHIVE)
         files.append(NODE_ARCHIVE)
-    print_result(
-        as_json,
-        {"folder": str(out), "name": name, "files": files},
-        f"Wrote {', '.join(files)} to {out}. Next steps:",
-        f"  kubectl apply --server-side -f {out}/secrets.json",
-        f"  helm upgrade --install {name} {out}/chart -f {out}/values.yaml -f YOUR_VALUES",
-    )
+    message = f"Wrote {', '.join(files)} to {out}. See docs/operations/kubernetes.md to install it."
+    print_result(as_json, {"folder": str(out), "name": name, "files": files}, message)
 
 
 def check(file: BankFile = Path(), as_json: Json = False) -> None:

@@ -38,9 +38,7 @@ _FILE_SETTINGS: Final = (
     *("keystore", "password", "password_file", "card", "card_keys", "customers", "key", "new_key"),
 )
 _URL_SETTINGS: Final = ("database", "people_keys", "replica", "cache", "limits_store")
-_URL_FILE: Final = re.compile(
-    r"([?&](?:ssl(?:rootcert|cert|key|crl)|\w+_file)=)(?!system\b)([^&]+)"
-)
+_URL_FILE: Final = re.compile(r"([?&](?:ssl(?:\w*cert|key|crl)|\w+_file)=)(?!system\b)([^&]+)")
 
 
 @dataclass(slots=True)

@@ -114,7 +114,7 @@ def test_each_secret_has_only_the_private_files_of_its_service(banks) -> None:
 def test_moved_validator_cannot_start_or_move_again(folder) -> None:
     assert "guard file" in run("node", "run", "--config", folder / "node/node.toml", code=1)
     again = "bank", "kubernetes", folder, "--out", folder.with_name("out")
-    assert "already been moved" in run(*again, "--move-node", code=1)
+    assert "was moved before" in run(*again, "--move-node", code=1)
     run(*again)
 
 
