@@ -101,12 +101,12 @@ async def test_certificate_bound_token_is_denied_without_certificate(
 def test_browser_signs_in_with_second_factor_and_signs_out(
     keycloak_network: KeycloakNetwork,
 ) -> None:
-    if shutil.which("chromium") is None:
-        install_packages("chromium")
+    if shutil.which("chromium-headless-shell") is None:
+        install_packages("chromium-headless-shell")
     bank, console_messages = keycloak_network.bank, []
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(
-            executable_path=shutil.which("chromium"),
+            executable_path=shutil.which("chromium-headless-shell"),
             args=["--no-sandbox", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"],
         )
         tab = browser.new_page(ignore_https_errors=True)

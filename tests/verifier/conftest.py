@@ -33,8 +33,10 @@ def js_verifier() -> JsVerifier:
 
 @pytest.fixture(scope="session")
 def chromium() -> str:
-    """Return the path of the system's Chromium, so that Playwright does not download a browser."""
-    for name in ("chromium", "chromium-browser"):
+    """Return the path of the system's Chromium, so that Playwright does not download a browser.
+    The headless shell needs half the CPU time of the full browser.
+    """
+    for name in ("chromium-headless-shell", "chromium", "chromium-browser"):
         if (executable := shutil.which(name)) is not None:
             return os.fspath(executable)
-    pytest.skip("no chromium is installed (on Debian: apt-get install chromium)")
+    pytest.skip("no chromium is installed (on Debian: apt-get install chromium-headless-shell)")
