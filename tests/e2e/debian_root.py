@@ -22,7 +22,8 @@ HOST_FILES = {
     os.environ.get("PIP_CERT", "/etc/ssl/certs/ca-certificates.crt"): CA_BUNDLE,
 }
 """This machine's package access settings, and their paths in the new system."""
-FORWARDED_ENV = ("http_proxy", "https_proxy", "no_proxy", "PIP_INDEX_URL", "PIP_PROXY")
+PIP_ENV = ("PIP_INDEX_URL", "PIP_PROXY")
+FORWARDED_ENV = ("http_proxy", "https_proxy", "no_proxy", *PIP_ENV)
 ENTER_SCRIPT = """
 mount --bind "$0" "$0" && cd "$0" && mount -t proc proc proc && mount -t tmpfs tmpfs dev/shm && pivot_root . . && umount -l . && exec "$@"
 """

@@ -1,31 +1,35 @@
-"""The image that the `Containerfile` describes settles payments as a non-root user, on a read-only
-file system, with secrets that are mounted as Kubernetes mounts them.
+"""The image that the `Containerfile` describes settles payments under podman as a non-root user, on
+a read-only file system, with secrets that are mounted as Kubernetes mounts them.
 """
 
 import json
 import os
 import re
-import shutil
 import tomllib
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from localnet.network import find_free_ports, wait_until
-from tests.e2e import debian_root
-from tests.e2e.container_image import (
-    Image,
-    Pod,
-    build_image,
-    list_context_files,
+from localnet.network import BUSY_S, wait_until
+from tests.e2e.container_engine import (
+    HSM_IMAGE,
+    IMAGE,
+    USER_ID,
+    Engine,
+    build_hsm_image,
+    open_engine,
     project_secrets,
-    read_instructions,
 )
-from tests.e2e.debian_root import ROOT, TIMEOUT_S
+from tests.e2e.debian_root import ROOT, TIMEOUT_S, list_checkout_files
 
-USER_ID = 10001
+pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
+
+PORT = 7600
+"""The containers have a network namespace of their own, in which every port is free."""
+RESTRICTIONS = ("--read-only", "--tmpfs=/tmp", "--cap-drop=all", "--security-opt=no-new-privileges")
 SECRETS, VOLUME = "/etc/tallystick", "/var/lib/tallystick"
 NODE_CONFIG, BOOKS_CONFIG = f"{SECRETS}/nodes/bank-a/node.toml", f"{SECRETS}/books/books.toml"
 GATEWAY_SETTINGS = f"""
@@ -35,12 +39,66 @@ password = "{SECRETS}/wallets/bank-a.password"
 token = "{SECRETS}/tokens/bank-a.jwt"
 bic = "BANKDEFF"
 """
+SERVER_IMPORTS = (
+    "import lightgbm, river.anomaly, opentelemetry.sdk.trace, tallystick.services.relay.service"
+)
+HSM_SCRIPT = """
+export SOFTHSM2_CONF=$PWD/softhsm2.conf
+echo "directories.tokendir = $PWD" > "$SOFTHSM2_CONF"
+softhsm2-util --init-token --free --label bank --pin 123456 --so-pin 654321
+(umask 077; printf 123456 > pin)
+tallystick keys new "pkcs11:token=bank;object=payments?module-path=$0&pin-source=file:$PWD/pin"
+"""
+
+
+@dataclass(frozen=True)
+class Pod:
+    """Runs containers without privileges, with one volume and one folder of secrets. While the
+    node runs, the others share its network namespace.
+    """
+
+    engine: Engine
+    volume: Path
+    secrets: Path
+    servers: list[str]
+
+    def build_options(self) -> list[str]:
+        network = f"container:{self.servers[0]}" if self.servers else "none"
+        mounts = f"--volume={self.volume}:{VOLUME}", f"--volume={self.secrets}:{SECRETS}:ro"
+        return [*RESTRICTIONS, "--read-only-tmpfs=false", *mounts, f"--network={network}"]
+
+    def run(self, *args: object, options: tuple[str, ...] = (IMAGE,)) -> str:
+        """Run a container that must succeed, and return its output."""
+        return self.engine.run("podman", "run", "--rm", *self.build_options(), *options, *args)
+
+    def run_shell(self, script: str, *args: object, image: str = IMAGE) -> str:
+        return self.run("-ec", script, *args, options=("--entrypoint=sh", image))
+
+    @contextmanager
+    def serve(self, name: str, *args: object) -> Iterator[None]:
+        """Run a server from its first line of standard output until the block ends. Then stop it
+        with SIGTERM, and require a clean exit.
+        """
+        log = self.volume.with_name(f"{name}.log")
+        log.write_text("")
+        options = *self.build_options(), f"--name={name}", f"--log-opt=path={log}"
+        self.engine.run("podman", "run", "--detach", *options, IMAGE, name, "run", *args)
+        self.servers.append(name)
+        try:
+            wait_until(lambda: " stdout " in log.read_text(), f"no output in {log}", BUSY_S)
+            yield
+            self.engine.run("podman", "stop", f"--time={BUSY_S:.0f}", name)
+            assert self.engine.run("podman", "wait", name) == "0", log.read_text()
+        finally:
+            self.engine.run("podman", "rm", "--force", "--time=0", self.servers.pop())
+        assert "Traceback" not in log.read_text(), log.read_text()
 
 
 def test_build_context_has_every_package_and_nothing_else() -> None:
     packages = {link.name for link in (ROOT / "tallystick").iterdir() if link.is_symlink()}
-    folders = {name.split("/")[0] for name in list_context_files() if "/" in name}
-    assert folders == {"tallystick", "requirements", *packages}
+    allowed = set(re.findall(r"(?m)^!(.*)", (ROOT / ".dockerignore").read_text()))
+    folders = {name.split("/")[0] for name in list_checkout_files() if "/" in name}
+    assert folders & allowed == {"tallystick", "requirements", *packages}
 
 
 def test_image_lock_pins_tested_versions_of_its_extras() -> None:
@@ -58,26 +116,45 @@ def test_image_lock_pins_tested_versions_of_its_extras() -> None:
 
 
 @pytest.fixture(scope="module")
-def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Image]:
-    mirror_url, folder = debian_root.find_apt_mirror(), tmp_path_factory.mktemp("image")
-    release = re.fullmatch(r"BASE=debian:(\w+)-slim", dict(read_instructions())["ARG"])[1]
-    try:
-        if reason := debian_root.bootstrap(release, folder / "base", mirror_url):
-            pytest.skip(reason)
-        yield build_image(folder / "base")
-    finally:
-        shutil.rmtree(folder)
+def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
+    with open_engine(tmp_path_factory.mktemp("images")) as opened_engine:
+        yield opened_engine
+
+
+@pytest.fixture
+def pod(engine: Engine, tmp_path: Path) -> Pod:
+    (tmp_path / "secrets").mkdir()
+    (tmp_path / "volume").mkdir(mode=0o700)
+    os.chown(tmp_path / "volume", USER_ID, USER_ID)
+    return Pod(engine, tmp_path / "volume", tmp_path / "secrets", [])
+
+
+def test_image_runs_unprivileged_with_bytecode_and_postgresql_clients(pod: Pod) -> None:
+    output = pod.run_shell(
+        f"id -u; grep CapEff /proc/self/status; touch /opt/tallystick/x {SECRETS}/x || true;"
+        "pg_dump --version; pg_restore --version; psql --version;"
+        f"python -v -c '{SERVER_IMPORTS}' 2>&1"
+    )
+    assert f"{USER_ID}\nCapEff:\t{0:016}\n" in output
+    assert len(re.findall("cannot touch .*: Read-only file system", output)) == 2
+    assert re.findall(r"could not create '(.*?)'", output) == [], "compiled at every start"
+
+
+def test_derived_image_installs_hsm_driver_as_documented(pod: Pod) -> None:
+    build_hsm_image(pod.engine)
+    output = pod.run_shell(HSM_SCRIPT, "/usr/lib/softhsm/libsofthsm2.so", image=HSM_IMAGE)
+    assert re.search(r"\b0[23][0-9a-f]{64}\b", output), output
 
 
 def set_value(config: Path, name: str, value: str) -> None:
     config.write_text(re.sub(rf"(?m)^{name} = .*", f'{name} = "{value}"', config.read_text()))
 
 
-def create_network(pod: Pod, port: int) -> Path:
+def create_network(pod: Pod) -> Path:
     """Create a network from the image. Leave only its ledger and guard on the volume, and return
     the folder with everything else.
     """
-    pod.run_checked("network", "init", "net", "--members", 1, "--base-port", port, "--latest-level")
+    pod.run("network", "init", "net", "--members", 1, "--base-port", PORT, "--latest-level")
     files = (pod.volume / "net").rename(pod.volume.with_name("files"))
     node = files / "nodes/bank-a"
     for name, path in (("data", node / "data"), ("guard", node / "keys/guard")):
@@ -87,52 +164,40 @@ def create_network(pod: Pod, port: int) -> Path:
     return files
 
 
-def start_services(pod: Pod, servers: ExitStack, port: int) -> None:
+def start_services(pod: Pod, servers: ExitStack) -> None:
     """Start the books, web3, the gateway and the fraud service, which stop with `servers`."""
-    servers.enter_context(pod.serve("books", "run", "--config", BOOKS_CONFIG))
-    servers.enter_context(pod.serve("web3", "run", "--config", BOOKS_CONFIG, "--port", port))
-    (pod.volume / "iso.toml").write_text(f'{GATEWAY_SETTINGS}listen = "127.0.0.1:{port + 1}"\n')
-    address = f"https://127.0.0.1:{port + 1}"
-    pod.run_checked("iso", "descriptor", "--config", "iso.toml", "--address", address)
-    servers.enter_context(pod.serve("iso", "run", "--config", "iso.toml"))
-    fraud_settings = f'books = "{BOOKS_CONFIG}"\nlisten = "127.0.0.1:{port + 2}"\n'
+    servers.enter_context(pod.serve("books", "--config", BOOKS_CONFIG))
+    servers.enter_context(pod.serve("web3", "--config", BOOKS_CONFIG, "--port", PORT + 5))
+    (pod.volume / "iso.toml").write_text(f'{GATEWAY_SETTINGS}listen = "127.0.0.1:{PORT + 6}"\n')
+    address = f"https://127.0.0.1:{PORT + 6}"
+    pod.run("iso", "descriptor", "--config", "iso.toml", "--address", address)
+    servers.enter_context(pod.serve("iso", "--config", "iso.toml"))
+    fraud_settings = f'books = "{BOOKS_CONFIG}"\nlisten = "127.0.0.1:{PORT + 7}"\n'
     (pod.volume / "fraud.toml").write_text(fraud_settings)
-    servers.enter_context(pod.serve("fraud", "run", "--config", "fraud.toml"))
+    servers.enter_context(pod.serve("fraud", "--config", "fraud.toml"))
 
 
-@pytest.mark.timeout(2 * TIMEOUT_S)
 @pytest.mark.rotating(one_in=2)
 @pytest.mark.parametrize(
     ("mode", "group"), [(0o644, 0), (0o440, USER_ID)], ids=["default", "group"]
 )
-def test_image_settles_payments_with_mounted_secrets(
-    image: Image, tmp_path: Path, mode: int, group: int
-) -> None:
-    pod, port = Pod(image, tmp_path / "volume", tmp_path / "secrets"), find_free_ports(10)
-    pod.secrets.mkdir()
-    pod.volume.mkdir(mode=0o700)
-    os.chown(pod.volume, USER_ID, USER_ID)
-    assert pod.run("-u", entrypoint=["id"]) == (0, f"{USER_ID}\n")
-    for path in ("/opt/tallystick/x", f"{SECRETS}/x"):
-        assert "Read-only file system" in pod.run(path, entrypoint=["touch"])[1]
-    assert pod.run("-c", "import tallystick.services.relay.service", entrypoint=["python"])[0] == 0
-
-    files = create_network(pod, port)
+def test_image_settles_payments_with_mounted_secrets(pod: Pod, mode: int, group: int) -> None:
+    files = create_network(pod)
     project_secrets(files, pod.secrets, "1", mode, group)
     banks = json.loads((files / "network.json").read_text())["participants"]
     accounts = {bank["name"]: bank["root_account"] for bank in banks}
     bank, central_bank = (("--as", name, "-n", SECRETS) for name in ("bank-a", "central-bank"))
     payment = ("pay", accounts["central-bank"], "12.50", "USD", "--id", "invoice-1", *bank)
-    pod.run_checked("node", "check", "--config", NODE_CONFIG)
+    pod.run("node", "check", "--config", NODE_CONFIG)
     with ExitStack() as servers:
-        servers.enter_context(pod.serve("node", "run", "--config", NODE_CONFIG))
-        start_services(pod, servers, port + 5)
-        pod.run_checked("issue", accounts["bank-a"], "100.00", "USD", *central_bank)
+        servers.enter_context(pod.serve("node", "--config", NODE_CONFIG))
+        start_services(pod, servers)
+        pod.run("issue", accounts["bank-a"], "100.00", "USD", *central_bank)
         project_secrets(files, pod.secrets, "2", mode, group)
-        assert "settled" in pod.run_checked(*payment)
+        assert "settled" in pod.run(*payment)
         wait_until(
-            lambda: "12.50" in pod.run("account", "history", *bank)[1],
+            lambda: "12.50" in pod.run("account", "history", *bank),
             "the books did not index the payment",
         )
-    with pod.serve("node", "run", "--config", NODE_CONFIG):
-        assert "already paid" in pod.run_checked(*payment)
+    with pod.serve("node", "--config", NODE_CONFIG):
+        assert "already paid" in pod.run(*payment)
