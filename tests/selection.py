@@ -44,6 +44,9 @@ LONG_TESTS = {
     "tests/chaos/test_chaos.py::test_no_fault_doubles_loses_or_declines_a_payment": (
         "founds a production network with Patroni, and waits for the recovery from six faults"
     ),
+    "tests/kubernetes/test_pods.py::test_rendered_pods_settle_screened_payments_and_back_up": (
+        "builds two images, founds a network, and runs two banks in 18 containers"
+    ),
 }
 """The functions and cases that CI omits, with the reason why each needs more than five minutes."""
 LONG_TESTS_MAX = 10
