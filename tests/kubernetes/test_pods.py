@@ -18,7 +18,6 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from tests.kubernetes.cluster import install_tools, read_secrets, render
 
 from localnet import consortium, https_hub
 from localnet.consortium import Consortium
@@ -30,6 +29,7 @@ from servers import postgres, softhsm
 from servers.server_folder import install_packages
 from tests.e2e.container_engine import HSM_IMAGE, IMAGE, build_hsm_image, open_engine
 from tests.fork_server import ForkServer
+from tests.kubernetes.cluster import install_tools, read_secrets, render
 from tests.kubernetes.pod_runner import ADDRESS, PodRunner, enter_private_network
 from tests.kubernetes.pod_specs import Storage, translate_pod
 
