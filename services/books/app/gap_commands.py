@@ -1,7 +1,7 @@
 """The operator's actions on gaps, which work while the books service runs."""
 
 from collections.abc import Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -30,8 +30,11 @@ async def fill_gaps(
         connections = NodeConnections(replace(config, follow=()), load_network_file(config))
         stack.push_async_callback(connections.close)
         filler = create_gap_filler(books, config, connections)
-        gaps = await filler.store_missing_blocks()
-        if export is not None:
+        if export is None:
+            gaps = await filler.store_missing_blocks()
+        else:
+            with suppress(OperationalError):  # the export may be enough without any node
+                await filler.store_missing_blocks()
             steps = await books.database.read(load_validator_set_changes)
             blocks = ExportedBlocks(stack.enter_context(export.open("rb")), steps)
             gaps = await create_gap_filler(
