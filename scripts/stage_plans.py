@@ -130,9 +130,10 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, rotation: str | No
         *unit[:2],
         build_pytest_stage("end to end, under load", *HEAVY_E2E_TESTS, *pytest_args),
         *_split_into_stages(list_test_files(E2E_TESTS, HEAVY_E2E_TESTS), pytest_args),
-        *unit[2:],
-        *_list_form_stages(OPERATIONS_TESTS, pytest_args, rotation),
+        *unit[2:][:-2],
         *_list_form_stages(CHAOS_TESTS, pytest_args, rotation),
+        *unit[2:][-2:],
+        *_list_form_stages(OPERATIONS_TESTS, pytest_args, rotation),
     )
     production = _list_form_stages(PRODUCTION_TESTS, pytest_args, rotation)
     return Plan(queue, background, SLOTS, before_queue=tuple(production))

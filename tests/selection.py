@@ -41,9 +41,6 @@ LONG_TESTS = {
     "test_payments_settle_once_through_routine_work_and_outages": (
         "founds a production network, and waits twice until it has pruned"
     ),
-    "tests/chaos/test_chaos.py::test_no_fault_doubles_loses_or_declines_a_payment": (
-        "founds a production network with Patroni, and waits for the recovery from six faults"
-    ),
     "tests/kubernetes/test_pods.py::test_rendered_pods_settle_screened_payments_and_back_up": (
         "builds two images, founds a network, and runs two banks in 18 containers"
     ),
