@@ -119,8 +119,8 @@ def open_engine(scratch: Path) -> Iterator[Engine]:
         yield engine
     finally:
         engine.call("podman", "rm", "--all", "--force", "--time=0")
-        if os.path.ismount(mount_point := engine.folder / "root/overlay"):
-            subprocess.run(["umount", "--recursive", mount_point], check=False)
+        unmount = "umount", "--recursive", engine.folder / "root/overlay"
+        subprocess.run(unmount, capture_output=True, check=False)  # it may not be mounted
         shutil.rmtree(scratch, ignore_errors=True)
 
 
