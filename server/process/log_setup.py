@@ -57,12 +57,20 @@ def configure_logging(node: str, level: str = "info", stream: TextIO | None = No
     handler.setFormatter(
         ProcessorFormatter(processors=[ProcessorFormatter.remove_processors_meta, render_line])
     )
+    handler.addFilter(lambda record: not _is_closed_tls_connection(record))
     logging.captureWarnings(True)
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(max(threshold, logging.WARNING))
     if stream is None:
         _install_exception_hooks()
+
+
+def _is_closed_tls_connection(record: logging.LogRecord) -> bool:
+    """Return whether uvloop reports only that a client, such as a probe, has disconnected."""
+    error = record.exc_info[1] if record.exc_info else None
+    is_tls_error = str(record.msg).startswith("Fatal error on SSL protocol")
+    return is_tls_error and str(error).endswith("the handler is closed")
 
 
 def _format_exception(exc_info: ExcInfo) -> str:

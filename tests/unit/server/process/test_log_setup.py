@@ -36,6 +36,14 @@ def test_library_record_includes_exception(log_output: io.StringIO) -> None:
     assert line["exception"].endswith("\nValueError")
 
 
+def test_client_that_disconnects_is_not_logged_as_an_error(log_output: io.StringIO) -> None:
+    message, log = "Fatal error on SSL protocol\nprotocol: x", logging.getLogger("asyncio")
+    log.error(message, exc_info=RuntimeError("unable to write; the handler is closed"))
+    assert log_output.getvalue() == ""
+    log.error(message, exc_info=RuntimeError("another cause"))
+    assert json.loads(log_output.getvalue())["event"] == "Fatal error on SSL protocol"
+
+
 def test_exception_has_its_causes_but_no_text_that_may_quote_a_payment(log_output) -> None:
     def store(name: str, iban: str) -> None:
         try:
