@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import subprocess
+import zlib
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -31,7 +32,7 @@ log_driver = "k8s-file"
 cgroup_manager = "cgroupfs"
 events_logger = "none"
 runtime = "runc"
-tmp_dir = "{folder}/run/libpod"
+tmp_dir = "{folder}/libpod"
 """
 """Podman's default limits can exceed the machine's, and crun refuses hybrid cgroups."""
 APT_SETTINGS = """
@@ -49,9 +50,14 @@ class Engine:
 
     folder: Path
 
+    @property
+    def run_folder(self) -> Path:
+        """Podman refuses a path of more than 50 characters."""
+        return Path(f"/run/tallystick-test-{zlib.crc32(bytes(self.folder)):08x}")
+
     def build_command(self, program: str, *args: object) -> list[str]:
         settings = "env", f"CONTAINERS_CONF={self.folder}/containers.conf"
-        storage = f"--root={self.folder}/root", f"--runroot={self.folder}/run"
+        storage = f"--root={self.folder}/root", f"--runroot={self.run_folder}"
         return [*settings, program, *storage, "--storage-driver=overlay", *map(str, args)]
 
     def call(self, program: str, *args: object) -> subprocess.CompletedProcess[str]:
@@ -108,7 +114,8 @@ def open_engine(scratch: Path) -> Iterator[Engine]:
         install_packages("--no-install-recommends", *missing)
     engine = Engine(Path(os.environ.get(STORAGE_VARIABLE, scratch)).resolve())
     engine.folder.mkdir(parents=True, exist_ok=True)
-    (engine.folder / "containers.conf").write_text(ENGINE_SETTINGS.format(folder=engine.folder))
+    settings = ENGINE_SETTINGS.format(folder=engine.run_folder)
+    (engine.folder / "containers.conf").write_text(settings)
     try:
         if engine.call("buildah", "inspect", "--type=image", BASE).returncode:
             engine.create_base(mirror_url)
@@ -121,7 +128,8 @@ def open_engine(scratch: Path) -> Iterator[Engine]:
         engine.call("podman", "rm", "--all", "--force", "--time=0")
         unmount = "umount", "--recursive", engine.folder / "root/overlay"
         subprocess.run(unmount, capture_output=True, check=False)  # it may not be mounted
-        shutil.rmtree(scratch, ignore_errors=True)
+        for folder in (scratch, engine.run_folder):
+            shutil.rmtree(folder, ignore_errors=True)
 
 
 def build_hsm_image(engine: Engine) -> None:
