@@ -168,8 +168,12 @@ def move_node(node: NodeConfig, archive: Path) -> None:
 
     The archive gets its name last, so the guard never exists in two usable places.
     """
+    draft = archive.with_suffix(".partial")
     if node.guard is not None and not node.guard.exists():
-        raise OperationalError(f"{node.guard} is missing; if it was moved before, omit --move-node")
+        remedy = "if it was moved before, omit --move-node"
+        if draft.exists():
+            remedy += f". If that move was interrupted, rename {draft} to {archive.name}"
+        raise OperationalError(f"{node.guard} is missing; {remedy}")
     paths = {
         name: getattr(node, setting, None) or getattr(node.storage, setting, None)
         for setting, name in VOLUME_FILES.items()
@@ -178,11 +182,12 @@ def move_node(node: NodeConfig, archive: Path) -> None:
     if node.guard is not None and not isinstance(node.vote_key, Path):
         files[get_vote_path(node).name] = get_vote_path(node)
     files |= {get_staged_path(Path(name)).name: get_staged_path(files[name]) for name in files}
-    draft = archive.with_suffix(".partial")
     with ExitStack() as locks:
         locks.callback(FolderLock(node.data).release)
-        if node.guard is not None:
-            locks.enter_context(closing(GuardFile(node.guard)))
+        if (guard := node.guard) is not None:
+            locks.enter_context(closing(GuardFile(guard)))
+            # After a failure, the draft's copy of the guard must not outlive this lock.
+            locks.callback(lambda: draft.unlink(missing_ok=True) if guard.exists() else None)
         draft.touch(0o600)
         with tarfile.open(draft, "w:gz", compresslevel=1, dereference=True) as tar:
             for name, path in files.items():
@@ -194,3 +199,4 @@ def move_node(node: NodeConfig, archive: Path) -> None:
             node.guard.unlink()
             sync_folder(node.guard.parent)
         draft.rename(archive)
+        sync_folder(archive.parent)

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
 
-from tallystick.cli.bank.root_key_files import WALLETS, list_root_key_files
+from tallystick.cli.bank.root_key_files import WALLETS, is_in_root_token, list_root_key_files
 from tallystick.cli.bank.services import BOOKS
 from tallystick.cli.operator_support.settings_edits import Values, apply_edits, read_text_and_values
 from tallystick.cli.systemd.service_requirements import list_key_files
@@ -122,6 +122,11 @@ class PodSecret:
         scheme = "file:" if value.startswith("file:") else ""
         source = parse_key_source(value.removeprefix(scheme), base)
         if not isinstance(source, Path):
+            if source.is_pkcs11 and is_in_root_token(source, self.folder):
+                raise OperationalError(
+                    f"the settings of {self.name} name {source}, and party.json has a root key in "
+                    "that token, which the same PIN opens; use a token with another label"
+                )
             for pin_file in list_key_files(source):
                 pin_source = f"pin-source=file:{self.add_file(pin_file)}"
                 value = re.sub("(?i)pin-source=[^&;?]*", pin_source, value)
