@@ -80,10 +80,10 @@ def get_sqlstate(error: BaseException) -> str:
 
 
 def _is_closed_connection_error(cause: BaseException) -> bool:
-    """Return whether `cause` is asyncpg's error for a closed or closing connection."""
-    return any(error_type.__name__ == "InterfaceError" for error_type in type(cause).__mro__) and (
-        "clos" in str(cause)
-    )
+    """Return whether asyncpg found a connection closed, or ended by the server (its state 2)."""
+    if any(error_type.__name__ == "InterfaceError" for error_type in type(cause).__mro__):
+        return "clos" in str(cause)
+    return "another operation (2) is in progress" in str(cause)
 
 
 def sqlite_error_message(error: BaseException) -> str | None:

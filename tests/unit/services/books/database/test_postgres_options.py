@@ -8,15 +8,20 @@ from contextlib import contextmanager
 from shutil import which
 
 import pytest
-from asyncpg.exceptions import DuplicatePreparedStatementError, InvalidSQLStatementNameError
+from asyncpg.exceptions import (
+    DuplicatePreparedStatementError,
+    InternalClientError,
+    InvalidSQLStatementNameError,
+)
 from sqlalchemy import Connection, select, text
+from sqlalchemy.exc import InternalError
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.database.store.tables import WEBHOOKS
 from tallystick.services.db.connections import open_database
-from tallystick.services.db.errors import PGBOUNCER_MESSAGE, postgres_error_message
+from tallystick.services.db.errors import PGBOUNCER_MESSAGE, UNREACHABLE, postgres_error_message
 from tallystick.services.db.postgres_options import CONNECT_S, parse_url_options
 from tallystick.services.personal_data.vault import Vault
 from tallystick.testing import free_base_port
@@ -128,6 +133,16 @@ async def test_pgbouncer_transaction_pooling_gives_clear_error(server: Server) -
         with pytest.raises(OperationalError, match="PgBouncer"):
             await database.read(read_application_name)
         await database.close()
+
+
+@pytest.mark.parametrize(("state", "message"), [(2, UNREACHABLE), (11, None)])
+def test_connection_that_the_server_has_just_ended_is_an_outage(state, message) -> None:
+    """In state 2, asyncpg has read the server's last error, but not the end of the stream."""
+    error = InternalClientError(
+        f"cannot switch to state 12; another operation ({state}) is in progress"
+    )
+    assert postgres_error_message(error) == message
+    assert postgres_error_message(InternalError(None, None, error)) == message
 
 
 def test_prepared_statement_errors_mention_pgbouncer() -> None:
