@@ -94,11 +94,11 @@ class Monitor:
                 "same `account` and `keystore`"
             )
         await self._check_credentials()
+        await payment_traces.delete_old_traces(self.database, self.now_ms())
 
     def _check_store(self, connection: Connection) -> tuple[bool, bool]:
         """Delete abandoned files. Return whether the account is ours, and the outbox is full."""
         message_store.drop_abandoned_files(connection, self.now_ms() - ABANDONED_MS)
-        payment_traces.delete_old_traces(connection, self.now_ms())
         owner = store_ownership.owner(connection)
         is_full = outbox_store.has_more_entries_than(connection, UNACKNOWLEDGED_MAX, "out")
         return owner is None or owner.account == self.wallet.account, is_full

@@ -267,6 +267,8 @@ class GatewayWorker:
         decrypted = await asyncio.to_thread(message_store.decrypt_intact_rows, parts.vault, rows)
         if corrupt := sorted({row.number for row in rows} - {row.number for row, _ in decrypted}):
             log.error("stored messages are corrupt; resend them", numbers=corrupt)
+            for key in (row.key for row in rows if row.number in corrupt):
+                log_retry(key, "The stored message is corrupt.")
             await parts.database.write(
                 message_store.reschedule, corrupt, parts.now_ms() + ERROR_RETRY_MS
             )

@@ -22,6 +22,7 @@ from sqlalchemy import Connection
 from tallystick.common import tracing
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.app.reader import sleep_unless_stopped
+from tallystick.services.books.database.store import payment_traces
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.store import outbox_store
@@ -117,7 +118,7 @@ class Outbox:
         if tracing.is_enabled() and (
             entries := [item for item in entries if item.kind != "booked"]
         ):
-            with suppress(OperationalError):
+            with suppress(*payment_traces.IGNORED_ERRORS):
                 parents = await self._database.read(outbox_store.find_traces, entries)
                 for entry, (id_, parent) in parents.items():
                     name = "deliver response" if entry.kind == "out" else "deliver message"

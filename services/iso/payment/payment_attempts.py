@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, next_attempt_id
+from tallystick.services.books.database.store.payment_traces import copy_trace
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import (
@@ -185,6 +186,8 @@ class PaymentAttempts:
         holder = await self._database.write_durably(message_store.change_key, row, key)
         if holder is not None and holder.number != row.number:
             await self._delete_if_duplicate(row, message, holder)
+        elif holder is not None:
+            await copy_trace(self._database, row.key, key)
         return holder is not None and holder.number == row.number
 
     async def _delete_if_duplicate(

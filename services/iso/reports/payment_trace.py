@@ -53,6 +53,7 @@ def load_traces(snapshot: ReadSnapshot, vault: Vault, text: str, now_ms: int) ->
     for payer, id_ in _list_locators(snapshot, ids) | {(gateway.account, key) for key in sent}:
         with suppress(Refused):  # another bank's payment that has not paid this bank
             timeline = timelines.load_timeline(snapshot, viewer, (payer, id_), now_ms)
+            timeline = replace(timeline, steps=tuple(map(_omit_private_detail, timeline.steps)))
             if (payment := timeline.payment) is None or payment.payer.participant == gateway.bank:
                 status = rejections.get(id_)
                 traces.append(_trace_outgoing(id_, timeline, status.reason if status else None))
@@ -78,6 +79,12 @@ def _list_locators(snapshot: ReadSnapshot, ids: set[bytes]) -> set[tuple[bytes, 
     return {(payer, id_) for payer, id_ in snapshot.connection.execute(query) if id_ in ids}
 
 
+def _omit_private_detail(step: Step) -> Step:
+    """Remove the amount of a return, and a person's reason for declining, which is free text."""
+    is_private = step.kind == "returned" or "/approvals/" in step.path
+    return step._replace(detail="") if is_private else step
+
+
 def _trace_outgoing(id_: bytes, timeline: Timeline, reason: str | None) -> PaymentTrace:
     """The gateway withholds a rejection while a hit is open, so a rejection appears only as the hub
     gets it, and until then looks like a hold. A cleared hit would show as a second screening and
@@ -95,9 +102,9 @@ def _trace_outgoing(id_: bytes, timeline: Timeline, reason: str | None) -> Payme
             title = step.title if step.title == timelines.QUEUED_TITLE else "Reached the ledger"
             if payment is not None and not payment.is_marker:
                 steps.setdefault("ledger", Step("queued", step.time_ms, title))
-        else:  # a person's reason for declining is free text
+        else:
             key = step.kind if step.kind == "screened" else repr(step)
-            steps.setdefault(key, step._replace(detail="") if "/approvals/" in step.path else step)
+            steps.setdefault(key, step)
     subject = "a final status" if "report" not in steps and (has_message or timeline.wait) else None
     if subject and payment is None and timeline.wait:
         subject = timeline.wait.subject

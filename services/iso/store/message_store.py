@@ -27,7 +27,6 @@ from sqlalchemy.exc import IntegrityError
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.store import payment_traces
 from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENTS
 from tallystick.services.iso.store.stored_messages import (
     NewMessage,
@@ -306,7 +305,6 @@ def change_key(connection: Connection, row: MessageRow, key: bytes) -> MessageRo
         if connection.execute(move.values(key=key, signed=None, state=State.RELEASED)).rowcount:
             people = select(MESSAGES.c.people).where(MESSAGES.c.key == key)
             unlink_records(connection, KIND, [row.key])
-            payment_traces.copy_trace(connection, row.key, key)
             relink_record(
                 connection, KIND, key, split_subject_ids(connection.scalars(people).one())
             )

@@ -1,6 +1,7 @@
 """Stores the trace context of each sampled payment, so that all of a bank's processes continue it.
 
-Nothing here reads or writes while tracing is off, and a database error only loses spans.
+Nothing here reads or writes while tracing is off, and a database error only loses spans. That is
+why the table is never written in a payment's own transaction.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ from typing import Final
 
 from sqlalchemy import Column, Connection, Index, LargeBinary, String, Table, bindparam, select
 from sqlalchemy.dialects import postgresql, sqlite
+from sqlalchemy.exc import SQLAlchemyError
 
 from tallystick.common import tracing
 from tallystick.common.clock import unix_ms
@@ -29,6 +31,8 @@ RETENTION_MS: Final = 3_600_000
 """How long a payment is traced. A held payment would otherwise add spans for days."""
 LOOKUPS_MAX: Final = 64
 """Maximum number of background lookups. Further steps get no span."""
+IGNORED_ERRORS: Final = OperationalError, Refused, SQLAlchemyError
+"""Includes the errors that `Database` does not translate, such as a missing table."""
 
 PAYMENT_TRACES: Final = Table(
     "payment_traces",
@@ -56,14 +60,14 @@ async def start_traces(
     """Record the first step of these payments, and store the contexts of the sampled ones."""
     with tracing.trace_payments(name, parents, start_ns=start_ns) as traces:
         if traces:
-            with suppress(OperationalError):
+            with suppress(*IGNORED_ERRORS):
                 await database.write(_add_traces, traces, sender)
 
 
 async def load_traces(database: Database, ids: Iterable[bytes]) -> Traces:
     """Return the contexts of those of the hub's payments that are traced."""
     if tracing.is_enabled():
-        with suppress(OperationalError):
+        with suppress(*IGNORED_ERRORS):
             return await database.read(read_traces, list(ids))
     return NO_TRACES
 
@@ -79,7 +83,7 @@ def record_step(name: str, look_up: Callable[[], Awaitable[Traces]], start_ns: i
 
     async def record() -> None:
         with (
-            suppress(OperationalError, Refused),
+            suppress(*IGNORED_ERRORS),
             tracing.trace_payments(name, await look_up(), "INTERNAL", start_ns or end_ns, end_ns),
         ):
             pass
@@ -115,16 +119,19 @@ def read_block_traces(snapshot: ReadSnapshot, first_height: int, last_height: in
     return {row.id: row.traceparent for row in snapshot.connection.execute(query)}
 
 
-def copy_trace(connection: Connection, old_id: bytes, new_id: bytes) -> None:
+async def copy_trace(database: Database, old_id: bytes, new_id: bytes) -> None:
     """Continue a message's trace under the id of its next attempt."""
-    if tracing.is_enabled() and (traces := read_traces(connection, [old_id])):
-        _add_traces(connection, {new_id: traces[old_id]}, OWN_HUB)
+    if traces := await load_traces(database, [old_id]):
+        with suppress(*IGNORED_ERRORS):
+            await database.write(_add_traces, {new_id: traces[old_id]}, OWN_HUB)
 
 
-def delete_old_traces(connection: Connection, now_ms: int) -> None:
+async def delete_old_traces(database: Database, now_ms: int) -> None:
     """Delete the contexts that are older than `RETENTION_MS`."""
     if tracing.is_enabled():
-        connection.execute(PAYMENT_TRACES.delete().where(_COLUMNS.added_ms < now_ms - RETENTION_MS))
+        statement = PAYMENT_TRACES.delete().where(_COLUMNS.added_ms < now_ms - RETENTION_MS)
+        with suppress(*IGNORED_ERRORS):
+            await database.write(lambda connection: connection.execute(statement).rowcount)
 
 
 def _add_traces(connection: Connection, traces: Traces, sender: int) -> None:

@@ -70,6 +70,14 @@ async def test_failed_batch_is_logged_for_each_payment(gateway, log_output, erro
         assert [event for event, _ in read_events(log_output, uetr)] == ["payment will be retried"]
 
 
+async def test_corrupt_message_is_logged_with_its_id(gateway, log_output, monkeypatch):
+    await gateway.take(payment_xml(UETRS[0]))
+    monkeypatch.setattr(worker.message_store, "decrypt_intact_rows", lambda *_: [])
+    await gateway.process_due()
+    expected = "payment will be retried", "The stored message is corrupt."
+    assert read_events(log_output, UETRS[0]) == [expected]
+
+
 async def test_rejected_file_is_logged_with_its_uetrs(gateway, log_output, monkeypatch):
     monkeypatch.setattr(inbox, "TRUNCATED_WAIT_S", 0)
     (folder := gateway.folder / "in").mkdir(exist_ok=True)

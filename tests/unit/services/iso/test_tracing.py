@@ -34,10 +34,10 @@ async def test_another_instance_continues_and_links_the_traces_of_a_batch(tmp_pa
             spans = collector.wait_for("deliver response", 2)
             one, other = collector.wait_for("process payment", 2)
 
-            await database.write(payment_traces.delete_old_traces, unix_ms())
+            await payment_traces.delete_old_traces(database, unix_ms())
             assert len(await database.read(read_rows)) == 2
             later_ms = unix_ms() + payment_traces.RETENTION_MS + 1
-            await database.write(payment_traces.delete_old_traces, later_ms)
+            await payment_traces.delete_old_traces(database, later_ms)
             assert await database.read(read_rows) == []
 
     assert len(second.read_statuses()) == 3
@@ -45,6 +45,31 @@ async def test_another_instance_continues_and_links_the_traces_of_a_batch(tmp_pa
     assert {one.trace_id, other.trace_id} == validated.keys() == {TRACE_ID, OTHER_TRACE_ID}
     assert all(span.parent_id == validated[span.trace_id].id for span in (one, other, *spans))
     assert (one.links, other.links) == ({other.id}, {one.id})
+
+
+async def test_next_attempt_continues_the_trace(tmp_path, database):
+    async with running_gateway(tmp_path, database) as gateway:
+        with trace_this_process():
+            await gateway.intake.ingest_request(payment_xml(*make_uetrs(1)).encode(), TRACEPARENT)
+            (row,) = await gateway.worker._read_due_messages()
+            assert await gateway.worker._parts.attempts._change_message_key(row, None, b"k" * 32)
+            traces = await payment_traces.load_traces(database, [row.key, b"k" * 32])
+    assert traces[row.key] == traces[b"k" * 32]
+
+
+async def test_malformed_headers_and_a_missing_table_only_lose_spans(tmp_path, database):
+    parents = TRACEPARENT, "00-zz", TRACEPARENT + "-" * 8_000, "\udcff\0", f"00-{0:032}-{0:016}-01"
+    bodies = [payment_xml(uetr).encode() for uetr in make_uetrs(2 * len(parents))]
+    async with running_gateway(tmp_path, database) as gateway:
+        with trace_this_process():
+            await asyncio.gather(*map(gateway.intake.ingest_request, bodies, parents))
+            await database.write(payment_traces.PAYMENT_TRACES.drop)
+            await asyncio.gather(*map(gateway.intake.ingest_request, reversed(bodies), parents))
+            await gateway.process_due()
+            await payment_traces.copy_trace(database, b"old", b"new")
+            await payment_traces.delete_old_traces(database, unix_ms())
+    assert list(gateway.read_statuses().values()) == ["ACSC"] * len(bodies)
+    assert len(gateway.payments.paid) == len(bodies)
 
 
 async def test_file_starts_one_trace_per_payment_and_none_while_off(tmp_path, database):

@@ -1,14 +1,19 @@
 """`iso trace` shows a payment's steps, and cannot tell a sanctions hit from another delay."""
 
+import re
 from types import SimpleNamespace
 
 import pytest
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.books.database.store import payment_traces
 from tallystick.services.books.history.timeline import REPORTED_TITLE, Step, Timeline
+from tallystick.services.db.connections import open_database
 from tallystick.services.iso.reports import payment_trace
 from tallystick.services.iso.store.interbank_store import Side, State
 from tests.books.gateway_bank import open_gateway_bank
+from tests.traces import TRACEPARENT
+from tests.unit.services.iso.harness import GatewayHarness, make_uetrs, payment_xml
 
 SENT = [
     "Message received from your payment hub",
@@ -33,6 +38,8 @@ def trace(gateway, text: str) -> list[list[str | None]]:
     )
     traces = harness.run(query)
     assert all(step.time_ms for item in traces for step in item.steps)
+    details = [step.detail for item in traces for step in item.steps]
+    assert not re.search(r"\d\.\d\d", str(details)), "no amount is shown"
     return [[*(step.title for step in item.steps), item.waiting_for] for item in traces]
 
 
@@ -43,6 +50,32 @@ def test_payment_and_its_return_are_found_by_every_identifier(gateway):
     for text in (order.uetr, order.uetr.upper(), order.id.hex(), order.reference):
         assert trace(gateway, text) == expected
     assert trace(gateway, "INV-1") == trace(gateway, "12345678-1234-1234-1234-123456789012") == []
+
+
+def test_trace_covers_two_instances_on_postgresql(tmp_path, server):
+    url, (uetr,) = server.create_database(), make_uetrs(1)
+
+    async def receive_at_one_instance_and_answer_at_another():
+        for name in ("first", "second"):
+            instance = GatewayHarness(tmp_path / name, open_database(url))
+            instance.keys_folder, instance.shared_account = tmp_path, bank.settlement.account
+            await instance.start()
+            await (instance.take(payment_xml(uetr)) if name == "first" else instance.process_due())
+            instance.vault.close()
+            await instance.database.close()
+
+    with open_gateway_bank(tmp_path, url) as bank:
+        run = bank.harness.run
+        run(receive_at_one_instance_and_answer_at_another())
+        assert trace(bank, uetr) == [[SENT[0], REPORTED_TITLE, None]]
+        bank.fund(bank.settlement, 900_00)
+        order = bank.send("Jonas Achterberg", "Nordlicht Reederei", 11_11)
+        assert trace(bank, order.reference) == [[*SENT, "Settled", "a final status"]]
+
+        contexts, height = {order.id: TRACEPARENT}, order.place.height
+        run(bank.harness.database.write(payment_traces._add_traces, contexts, -1))
+        query = bank.harness.books.run_query(payment_traces.read_block_traces, height, height)
+        assert run(query) == contexts
 
 
 def test_messages_are_found_before_their_payments(gateway):
