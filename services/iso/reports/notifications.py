@@ -213,6 +213,10 @@ class Notifier:
             rest = query.next(page)
             read_until = latest if rest is None or rest.after is None else rest.after.position
             remaining = [position for position in remaining if position > read_until]
+        # A span also has other accounts' entries, whose messages must not all be decrypted.
+        tags = {entry.name.partition("-n")[0].rpartition("-")[2] for entry in indexed}
+        network_hash = genesis_hash(snapshot.genesis)
+        lines = [line for line in lines if _derive_account_tag(network_hash, line) in tags]
         booked = build_booked_entries(snapshot, reporter.known, lines, reporter.zone)
         # The id says whether an entry is grouped, whatever this instance's settings are.
         singles = ([item] for item in booked)
@@ -269,10 +273,14 @@ def _name_groups(
     network_hash, named = genesis_hash(snapshot.genesis), dict[str, list[BookedEntry]]()
     for group in groups:
         if is_reportable_asset(group[0].line.asset):
-            account_tag = sha256(network_hash + group[0].line.account).hexdigest()[:6]
+            account_tag = _derive_account_tag(network_hash, group[0].line)
             count = f"-n{len(group)}" if len(group) > 1 else ""
             named[f"054-{group[0].entry.reference}-{account_tag}{count}"] = group
     return named
+
+
+def _derive_account_tag(network_hash: bytes, line: Line) -> str:
+    return sha256(network_hash + line.account).hexdigest()[:6]
 
 
 def _latest_position(snapshot: ReadSnapshot) -> LedgerPosition:

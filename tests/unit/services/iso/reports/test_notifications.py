@@ -329,3 +329,33 @@ def test_withheld_credit_delays_its_whole_group_and_shows_nothing_more(
     assert late.keys() == complete.keys()
     assert any(UNAPPLIED_NOTE.encode() in data for name, data in late.items() if "-n" in name)
     assert list_entries_xml(late) == list_entries_xml(write_files(NEVER, screened))
+
+
+def test_fetch_loads_current_details_of_the_notified_accounts_only(
+    populated_books, reporter, tmp_path
+):
+    requested = []
+
+    class Holding(NoReportData):
+        def withheld(self, connection, payments):
+            requested.extend(payments)
+            return {payment: False for payment in payments if payment.payer_bank != ALDER}
+
+    holding = replace(reporter, known=Holding())
+
+    async def compare(account):
+        accounts, folder = frozenset({account}), tmp_path / account.hex()
+        files = await write_notifications(holding, folder, accounts, START_POSITION, days=ALWAYS)
+        notifier, _ = await open_notifier(reporter, None, accounts, START_POSITION, days=ALWAYS)
+        await notifier.run(once=True)
+        _, outbox = await open_notifier(holding, None, is_new=False)
+        requested.clear()
+        contents = await outbox.fetch(None, 500)
+        fetched = {entry.file_name: content for entry, content in contents.items()}
+        assert fetched == {file.name: file.read_bytes() for file in files}
+        assert all(account in (payment.payer, payment.payee) for payment in requested)
+        return b"".join(data for name, data in fetched.items() if "-n" in name)
+
+    accounts = {account for _, account, *_ in build_statement_scenario().bookings}
+    groups = b"".join(populated_books.run(compare(account)) for account in accounts)
+    assert UNAPPLIED_NOTE.encode() in groups
