@@ -286,10 +286,11 @@ class GatewayWorker:
                 conflicting.append((row, message))
             else:
                 payments[row.number] = row, message
-        if unreadable_count := sum(message is None for _, message in decrypted):
+        if unreadable_ids := [row.key.hex() for row, message in decrypted if message is None]:
             log.error(
                 "messages cannot be decrypted and will get no response; resend them",
-                count=unreadable_count,
+                count=len(unreadable_ids),
+                payments=unreadable_ids,
             )
         await parts.answers.complete_without_response(no_response)
         if inquiries:  # first, so that a recall finds its payment unsigned
