@@ -68,6 +68,8 @@ CHAOS_TESTS = "tests/chaos"
 """These two folders also start a production network each."""
 SERVICES = "tests/services"
 """Tests that need brokers, identity providers and other servers, which the first run installs."""
+KUBERNETES_TESTS = "tests/kubernetes"
+"""Tests that share one container image."""
 APPLICATION_TESTS = ("tests/unit/services", "tests/unit/cli", "tests/unit/wallet")
 """About half of the quick unit tests."""
 _NOT_UNIT_TESTS = (
@@ -77,6 +79,7 @@ _NOT_UNIT_TESTS = (
     OPERATIONS_TESTS,
     CHAOS_TESTS,
     SERVICES,
+    KUBERNETES_TESTS,
 )
 
 
@@ -105,7 +108,7 @@ def plan_services_run(pytest_args: Sequence[str]) -> Plan:
     return Plan(
         (
             build_pytest_stage(
-                "services", SERVICES, "tests/lifecycle", "tests/kubernetes", *pytest_args
+                "services", SERVICES, "tests/lifecycle", KUBERNETES_TESTS, *pytest_args
             ),
         )
     )
@@ -127,7 +130,9 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, rotation: str | No
         return Plan(tuple(unit), background, SLOTS)
     queue = (
         build_pytest_stage("services", SERVICES, *pytest_args),
-        *unit[:2],
+        *unit[:1],
+        build_pytest_stage("kubernetes", KUBERNETES_TESTS, *pytest_args),
+        *unit[1:2],
         build_pytest_stage("end to end, under load", *HEAVY_E2E_TESTS, *pytest_args),
         *_split_into_stages(list_test_files(E2E_TESTS, HEAVY_E2E_TESTS), pytest_args),
         *unit[2:][:-2],

@@ -41,9 +41,6 @@ LONG_TESTS = {
     "test_payments_settle_once_through_routine_work_and_outages": (
         "founds a production network, and waits twice until it has pruned"
     ),
-    "tests/kubernetes/test_pods.py::test_rendered_pods_settle_screened_payments_and_back_up": (
-        "builds two images, founds a network, and runs two banks in 18 containers"
-    ),
 }
 """The functions and cases that CI omits, with the reason why each needs more than five minutes."""
 LONG_TESTS_MAX = 10

@@ -27,7 +27,7 @@ from localnet.production_bank import ASSETS, LISTED, ProductionBank
 from localnet.root_key_safe import RootKeySafe
 from servers import postgres, softhsm
 from servers.server_folder import install_packages
-from tests.e2e.container_engine import HSM_IMAGE, IMAGE, build_hsm_image, open_engine
+from tests.e2e.container_engine import HSM_IMAGE, IMAGE, Engine, build_hsm_image
 from tests.fork_server import ForkServer
 from tests.kubernetes.cluster import install_tools, read_secrets, render
 from tests.kubernetes.pod_runner import ADDRESS, PodRunner, enter_private_network
@@ -183,9 +183,8 @@ def stack() -> Iterator[ExitStack]:
 
 
 @pytest.fixture
-def runner(tmp_path: Path, stack: ExitStack) -> PodRunner:
-    """Builds the images and installs Helm, and then leaves this machine's network."""
-    engine = stack.enter_context(open_engine(tmp_path / "images"))
+def runner(engine: Engine, tmp_path: Path, stack: ExitStack) -> PodRunner:
+    """Builds the HSM image and installs Helm, and then leaves this machine's network."""
     build_hsm_image(engine)
     install_tools()
     for package, server in ("postgresql", postgres), ("softhsm2", softhsm):

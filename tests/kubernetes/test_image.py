@@ -20,7 +20,6 @@ from tests.e2e.container_engine import (
     USER_ID,
     Engine,
     build_hsm_image,
-    open_engine,
     project_secrets,
 )
 from tests.e2e.debian_root import ROOT, TIMEOUT_S, list_checkout_files
@@ -113,12 +112,6 @@ def test_image_lock_pins_tested_versions_of_its_extras() -> None:
     (names,) = re.findall(r'"/src\[(.*?)\]"', (ROOT / "Containerfile").read_text())
     required = {re.match(r"[\w-]+", text)[0] for name in names.split(",") for text in extras[name]}
     assert required <= {pin.partition("==")[0] for pin in pins}
-
-
-@pytest.fixture(scope="module")
-def engine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Engine]:
-    with open_engine(tmp_path_factory.mktemp("images")) as opened_engine:
-        yield opened_engine
 
 
 @pytest.fixture
