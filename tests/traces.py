@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 import pytest
 
+from servers.collector import run_collector
 from tallystick.server.process.trace_export import export_traces
-from tests.collector import run_collector
 
 TRACE_ID, HUB_SPAN_ID = "ab" * 16, "cd" * 8
 TRACEPARENT = f"00-{TRACE_ID}-{HUB_SPAN_ID}-01"

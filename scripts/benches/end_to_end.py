@@ -38,7 +38,7 @@ from benches.settlement import SINGLE_CONNECTIONS, throughput
 from localnet.network import ScriptError
 from localnet.process_usage import read_memory_mb
 from localnet.production import OPERATORS
-from tests.collector import run_collector
+from servers.collector import run_collector
 
 CHANNELS = ("folder", "http")
 AMOUNT_MINOR = 125

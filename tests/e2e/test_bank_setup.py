@@ -25,6 +25,7 @@ from uuid import uuid4
 import pytest
 from typer.testing import CliRunner
 
+from servers.collector import run_collector
 from tallystick import BlockingWallet, LocalSigner, open_signer
 from tallystick.__main__ import app
 from tallystick.cli.bank import setup_run
@@ -36,7 +37,6 @@ from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.services.personal_data.payee_entry import bic_identifier, build_payee
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
-from tests.collector import run_collector
 from tests.e2e.ceremony import Ceremony, wait_until
 from tests.e2e.gateway import build_message
 from tests.traces import HUB_SPAN_ID, TRACE_ID, TRACEPARENT, Collector, require_sdk
