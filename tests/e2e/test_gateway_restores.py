@@ -301,7 +301,7 @@ async def test_file_with_changed_payment_ids_pays_nothing_after_restore(
     async with run_gateway(gateway_dir) as hub:
         intake = hub.gateway.inbox._intake
         if not is_checked_on_intake:  # as when the nodes are unreachable
-            monkeypatch.setattr(intake, "_find_reused_id", None)
+            monkeypatch.setattr(intake._duplicates, "_find_reused_id", None)
         intake_result = await intake.ingest_file([second.encode()])
         statuses = await hub.process_messages()
     assert await fetch_payee_balance(net) == balance + 2_00

@@ -278,43 +278,6 @@ def test_ledger_with_long_history_replays_from_genesis(history: History) -> None
     assert verify_rows(history.network, rows, max(Depth)).findings == ()
 
 
-def iter_served_steps(reader: LedgerReader) -> Iterator[EpochStep]:
-    first = 1
-    while steps := reader.read_epoch_page(first).epochs:
-        yield from steps
-        first += len(steps)
-
-
-def test_new_node_joins_pruned_network_and_serves_every_epoch_change(
-    history: History, tmp_path: Path
-) -> None:
-    network = history.network
-    for _ in range(2):
-        network.skip_day()
-        network.make_receipt()
-    for node in range(4):
-        prune_node(network, node, tmp_path)
-    assert network.ledger.first > history.steps[-1].header.height
-
-    def forge_page(_: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
-        if not isinstance(response, EpochsResponse):
-            return response
-        first = response.epochs[0]
-        forged = replace(
-            first, members=replace(history.steps[0].members, epoch=first.members.epoch)
-        )
-        return EpochsResponse((forged, *response.epochs[1:]))
-
-    store, fetcher = run_join(network, FakeSnapshotSources(network, _1=forge_page))
-
-    assert set(fetcher.dropped_peers) == {1}
-    joined = Ledger(network.genesis, store)
-    assert joined.state.root == network.ledger.state.root
-    for ledger in (joined, network.ledger):
-        served = iter_served_steps(LedgerReader(ledger))
-        assert [step.header for step in served] == [step.header for step in history.steps]
-
-
 def open_blocks(history: History) -> BlockHistory:
     blocks = BlockHistory(history.network.genesis)
     blocks.add_ledger("node", history.network.ledger.store)
@@ -345,3 +308,41 @@ async def test_exported_blocks_fill_a_gap_across_epoch_64(history: History, tmp_
     headers = [block.header for block_range in ranges for block in block_range.blocks]
     assert [header.height for header in headers][: last - first + 1] == [*range(first, last + 1)]
     assert {header.epoch for header in headers} == set(range(61, 70))
+
+
+def iter_served_steps(reader: LedgerReader) -> Iterator[EpochStep]:
+    first = 1
+    while steps := reader.read_epoch_page(first).epochs:
+        yield from steps
+        first += len(steps)
+
+
+def test_new_node_joins_pruned_network_and_serves_every_epoch_change(
+    history: History, tmp_path: Path
+) -> None:
+    """This prunes the shared network, so it comes last."""
+    network = history.network
+    for _ in range(2):
+        network.skip_day()
+        network.make_receipt()
+    for node in range(4):
+        prune_node(network, node, tmp_path)
+    assert network.ledger.first > history.steps[-1].header.height
+
+    def forge_page(_: CatchUpMessage, response: CatchUpMessage) -> CatchUpMessage:
+        if not isinstance(response, EpochsResponse):
+            return response
+        first = response.epochs[0]
+        forged = replace(
+            first, members=replace(history.steps[0].members, epoch=first.members.epoch)
+        )
+        return EpochsResponse((forged, *response.epochs[1:]))
+
+    store, fetcher = run_join(network, FakeSnapshotSources(network, _1=forge_page))
+
+    assert set(fetcher.dropped_peers) == {1}
+    joined = Ledger(network.genesis, store)
+    assert joined.state.root == network.ledger.state.root
+    for ledger in (joined, network.ledger):
+        served = iter_served_steps(LedgerReader(ledger))
+        assert [step.header for step in served] == [step.header for step in history.steps]
