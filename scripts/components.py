@@ -40,7 +40,6 @@ RAY_LOCK: Final = ROOT / "requirements/ray.lock"
 RAY_LICENCES: Final = {
     "filelock": "MIT",
     "msgpack": "Apache-2.0",
-    "protobuf": "BSD-3-Clause",
     "pyyaml": "MIT",
     "ray": "Apache-2.0",
 }
