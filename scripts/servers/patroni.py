@@ -88,11 +88,12 @@ class PatroniCluster:
         name = wait_until(self.find_primary, "no PostgreSQL server is the primary", START_S)
         return self.list_servers()[MACHINES.index(name)]
 
-    def fail_over(self) -> None:
-        """Kill the primary's machine, and start it again once another has taken over."""
+    def fail_over(self, *, restarts: bool = True) -> None:
+        """Kill the primary's machine, and wait for its successor. Then optionally restart it."""
         crash_machine("primary", self.kept)
         self.find_primary_server()
-        start(self.kept)
+        if restarts:
+            start(self.kept)
 
     def is_healthy(self) -> bool:
         """Return whether all three servers are running and one of them is a synchronous standby."""
