@@ -26,6 +26,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine
 from tallystick.common.background_tasks import run_detached
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.db import changes
 from tallystick.services.db.engines import create_postgres_engine, create_sqlite_engine
 from tallystick.services.db.errors import (
     RETRYABLE_READ_STATES,
@@ -39,6 +40,7 @@ from tallystick.services.db.errors import (
 )
 from tallystick.services.db.network_filesystems import MOUNTS, detect_network_file_system
 from tallystick.services.db.postgres_hosts import PREFER_STANDBY
+from tallystick.services.db.session_monitor import get_session_monitor
 
 _log = structlog.get_logger("tallystick.books")
 
@@ -124,6 +126,10 @@ class Database(Protocol):
         Use this instead of `write` for user data, which cannot be recomputed. `work` may run
         several times if it conflicts with a concurrent write.
         """
+        ...
+
+    def watch(self, *topics: changes.Topic) -> changes.Watch:
+        """Subscribe to the changes that any process commits from now on; see `changes`."""
         ...
 
     async def purge_deleted_data(self) -> None:
@@ -241,6 +247,11 @@ class SqliteDatabase:
         )
         self._readers = ThreadPoolExecutor(READERS, "books-read")
         self._writer = ThreadPoolExecutor(1, "books-write")
+        self._changes = changes.FileSignal(path)
+        changes.announce_writes(self._write_engine)
+
+    def watch(self, *topics: changes.Topic) -> changes.Watch:
+        return changes.Watch(self._changes, topics)
 
     async def read(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
@@ -274,7 +285,9 @@ class SqliteDatabase:
                 driver: Any = connection.connection.driver_connection
                 driver.execute(f"PRAGMA synchronous={synchronous}")
                 with connection.begin():
-                    result = work(connection)
+                    result, topics = changes.run_and_collect_topics(connection, work)
+                if topics:
+                    self._changes.publish(topics)
                 self._truncate_wal_if_large(driver)
             return result
 
@@ -340,6 +353,7 @@ class SqliteDatabase:
             )
 
     async def close(self) -> None:
+        await self._changes.close()
         for executor in (self._readers, self._writer):
             executor.shutdown()
         self._read_engine.dispose()
@@ -360,6 +374,11 @@ class PostgresDatabase:
         self._read_engines.append(create_read_engine(primary, "read-write"))
         self._last_durable_write_s = -math.inf
         """Time of this process's last durable write."""
+        self._changes = get_session_monitor(primary).changes
+        changes.announce_writes(self._write_engine.sync_engine)
+
+    def watch(self, *topics: changes.Topic) -> changes.Watch:
+        return changes.Watch(self._changes, topics, may_lag=len(self._read_engines) > 1)
 
     async def read(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
@@ -423,8 +442,12 @@ async def _run_transaction(engine: AsyncEngine, work: Callable[[Connection], T])
     """
 
     async def run() -> T:
-        async with engine.begin() as connection:
-            return await connection.run_sync(work)
+        async with engine.connect() as connection:
+            async with connection.begin():
+                result, topics = await connection.run_sync(changes.run_and_collect_topics, work)
+            if topics:
+                await changes.notify(connection, topics)
+        return result
 
     return await run_detached(run())
 

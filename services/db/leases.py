@@ -33,6 +33,7 @@ from sqlalchemy import (
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.db.changes import Topic, announce
 from tallystick.services.db.connections import Database
 
 T = TypeVar("T")
@@ -136,6 +137,7 @@ class Lease:
         when the lease is regained. Its exceptions propagate, except for `LeaseLost`. The lease is
         released on exit.
         """
+        releases = self._database.watch(Topic.LEASE)
         try:
             while True:
                 if await self.try_acquire():
@@ -145,7 +147,9 @@ class Lease:
                         with suppress(LeaseLost):
                             return task.result()
                     log.warning("lost the lease; standing by", lease=self._name)
-                await asyncio.sleep(POLL_S)
+                    await asyncio.sleep(POLL_S)
+                else:
+                    await releases.wait(POLL_S)
         finally:
             await self.release()
 
@@ -170,11 +174,14 @@ class Lease:
     async def release(self) -> None:
         """Let a standby take over now. If the database is unavailable, the lease expires."""
         self._held_until_s = -math.inf
-        statement = update(LEASES).where(self._is_ours).values(expires_ms=0)
         if not self._is_first_attempt:
             with suppress(OperationalError, TimeoutError):
                 async with asyncio.timeout(self._duration_s):
-                    await self._database.write(lambda connection: connection.execute(statement))
+                    await self._database.write(self._expire)
+
+    def _expire(self, connection: Connection) -> None:
+        if connection.execute(update(LEASES).where(self._is_ours).values(expires_ms=0)).rowcount:
+            announce(connection, Topic.LEASE)
 
     def _claim(self, connection: Connection, impairment: int = 0) -> float:
         """Return for how many seconds the lease is now held: 0 if another process has it."""

@@ -7,6 +7,8 @@ While a process has connections to a primary, a thread sends a heartbeat on one 
   server's idle timeout cannot tell the two apart, and does not run in the middle of a statement.
 - If the heartbeat finds a new primary, the connections to the former one are aborted. TCP cannot
   detect a server that is frozen, or that a proxy hides.
+
+The same connection receives the notifications of `changes`, so it is replaced soon if it fails.
 """
 
 import asyncio
@@ -19,6 +21,7 @@ from weakref import WeakKeyDictionary
 
 import structlog
 
+from tallystick.services.db.changes import CHANNEL, ChangeSignal
 from tallystick.services.db.postgres_hosts import connect
 from tallystick.services.db.postgres_options import CONNECT_S
 
@@ -54,6 +57,7 @@ class SessionMonitor:
     """Monitors this process's connections to one database, from any number of event loops."""
 
     def __init__(self, url: str) -> None:
+        self.changes = ChangeSignal()
         self._url = url
         self._process_id = randbits(31)
         self._lock = threading.Lock()
@@ -100,6 +104,9 @@ class SessionMonitor:
                 await session.execute(f"SET application_name = '{MONITOR_NAME}'")
                 server = await session.fetchval(_MARK_SESSION, self._process_id)
                 is_standby = await session.fetchval("SELECT pg_is_in_recovery()")
+                if not is_standby:
+                    await session.add_listener(CHANNEL, self._deliver_notification)
+                    self.changes.set_connected(True)
             while True:
                 if not is_standby:
                     self._abort_connections_to_others(server)
@@ -112,6 +119,10 @@ class SessionMonitor:
                     log.warning("ended the sessions of a stalled process", count=len(ended))
         finally:
             session.terminate()
+            self.changes.set_connected(False)
+
+    def _deliver_notification(self, _session: object, _pid: int, _name: str, topics: str) -> None:
+        self.changes.deliver(map(int, filter(str.isdecimal, topics.split())))
 
     def _abort_connections_to_others(self, primary: object) -> None:
         with self._lock:

@@ -25,6 +25,7 @@ from tallystick.services.books.index.projection.table_generations import (
     create_generation,
     read_generation_state,
 )
+from tallystick.services.db.changes import Topic, announce
 from tallystick.services.db.connections import Database
 
 PAYMENTS_PER_BATCH: Final = 20_000
@@ -168,6 +169,7 @@ def activate_generation(connection: Connection, old_generation: int, new_generat
             update(GENERATIONS).where(GENERATIONS.c.number == generation).values(state=state)
         )
     create_views(connection, define_generation_tables(new_generation))
+    announce(connection, Topic.LEDGER)
 
 
 def _list_old_generations(connection: Connection) -> Sequence[int]:

@@ -31,6 +31,7 @@ from tallystick.services.books.compliance.screening.stopped_payments import (
 from tallystick.services.books.compliance.screening.tables import REQUESTS, STOPPED
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
+from tallystick.services.db.changes import Topic, announce
 
 BATCH_SIZE: Final = 50
 RECHECK_MS: Final = 1_000
@@ -128,6 +129,7 @@ class AmountBlocking:
             key = inbound_message_key(payment.payer, payment.payment)
             if is_updated and step.state == "released":  # `incoming_payments` then marks it clear
                 connection.execute(update(REQUESTS).filter_by(key=key).values(is_screened=False))
+                announce(connection, Topic.REQUESTS)
             elif is_updated and step.state == "returned":
                 delete_requests(connection, [key])
         return valid_drafts

@@ -12,6 +12,7 @@ from sqlalchemy import Connection, Select, bindparam, delete, insert, select, up
 
 from tallystick.services.books.compliance.screening.hits import RESCREEN_MESSAGES, ScreenedParty
 from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.db.changes import Topic, announce
 from tallystick.services.personal_data.person_keys import ID_BYTES, batched
 from tallystick.services.personal_data.tables import link_records, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault
@@ -164,6 +165,7 @@ def discard_clear_results(connection: Connection, bank: int, account: bytes) -> 
     is_from_account = REQUESTS.c.key.between(account, account + b"\xff" * 34)
     statement = RESCREEN_MESSAGES.filter_by(bank=bank)
     connection.execute(statement.where(is_from_account | (REQUESTS.c.account == account)))
+    announce(connection, Topic.REQUESTS)
 
 
 def withhold_message(connection: Connection, key: bytes, position: int | None) -> None:

@@ -41,6 +41,7 @@ from tallystick.services.books.index.projection.pauses import get_payment_target
 from tallystick.services.books.index.projection.row_batch import LOW_BITS_MASK, RowBatch
 from tallystick.services.books.index.projection.table_generations import GenerationState
 from tallystick.services.books.index.projection.writer_cache import WriterCache, iter_lookup_batches
+from tallystick.services.db.changes import Topic, announce
 
 _STATUSES: Final = {int(PendingState.QUEUED): Status.QUEUED}
 
@@ -94,6 +95,7 @@ class _BaseWriter:
         insert_rows(connection, tables.gaps, [gap])
         advance = update(GENERATIONS).where(GENERATIONS.c.number == self._generation.number)
         connection.execute(advance.values(height=header.height, link=self._link))
+        announce(connection, Topic.LEDGER)
 
     def _write_banks_and_assets(self) -> None:
         connection, banks, assets = self._connection, self._tables.banks, self._tables.assets

@@ -51,6 +51,7 @@ from tallystick.services.books.index.projection.table_generations import (
     read_generation_state,
 )
 from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.db.changes import Topic, announce
 
 
 class ConcurrentWriter(OperationalError):
@@ -111,6 +112,8 @@ class BlockWriter:
             .where(GENERATIONS.c.number == state.number)
             .values(height=last_block.header.height, link=last_block.link)
         )
+        if any(block.outcomes for block in blocks):
+            announce(connection, Topic.LEDGER)
         cache.block_hash = last_block.link
         self._cache = cache
         return blocks
