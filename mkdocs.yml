@@ -14,6 +14,7 @@ validation:
   anchors: warn
 not_in_nav: |
   /repository/
+  /operating/
 
 theme:
   name: material
@@ -46,85 +47,65 @@ nav:
   - Start:
       - README.md
       - quickstart.md
+      - limitations.md
       - About Tallystick: repository/README.md
       - Changelog: repository/CHANGELOG.md
   - Concepts:
       - concepts/overview.md
-      - concepts/accounts-and-assets.md
       - concepts/payment-lifecycle.md
-      - concepts/queues-and-netting.md
-      - concepts/idempotency.md
-      - concepts/finality-and-receipts.md
+      - concepts/privacy.md
       - concepts/consensus.md
       - concepts/aml-limits-and-holds.md
-      - concepts/privacy.md
       - concepts/governance.md
       - repository/GLOSSARY.md
-  - Guides:
-      - guides/accept-payments.md
+  - Applications:
       - guides/send-payments.md
-      - guides/authorize-and-split.md
-      - guides/delivery-versus-payment.md
-      - guides/manage-liquidity.md
-      - guides/test-your-app.md
-      - guides/payment-files.md
-      - guides/payees.md
-      - guides/history-and-statements.md
-      - guides/web-interface.md
+      - guides/accept-payments.md
       - guides/webhooks.md
+      - guides/history-and-statements.md
+      - guides/iso20022-gateway.md
+      - guides/delivery-versus-payment.md
+      - guides/payment-files.md
       - guides/kafka.md
       - guides/web3.md
-      - guides/iso20022-gateway.md
-      - guides/approve-payments.md
-      - guides/review-held-payments.md
-      - guides/change-limits.md
-      - guides/aml-controls.md
-      - guides/set-up-compliance.md
-      - guides/fraud-scoring.md
-      - guides/monitoring-rules.md
-      - guides/customer-limits.md
-      - guides/sanctions-screening.md
-      - guides/name-matching.md
-      - guides/investigate-cases.md
-      - guides/data-subject-requests.md
       - JavaScript package: repository/js/package/README.md
+  - Treasury and compliance:
+      - guides/set-up-compliance.md
+      - guides/web-interface.md
+      - guides/sanctions-screening.md
+      - guides/review-held-payments.md
+      - guides/investigate-cases.md
+      - guides/aml-controls.md
+      - guides/manage-liquidity.md
+      - guides/monitoring-rules.md
+      - guides/fraud-scoring.md
+      - guides/data-subject-requests.md
   - Operations:
-      - operations/requirements.md
-      - operations/capacity.md
       - operations/install.md
-      - operations/run-a-node.md
-      - operations/containers.md
-      - operations/kubernetes.md
       - operations/found-a-network.md
-      - operations/join-a-network.md
       - operations/run-a-bank.md
       - operations/high-availability.md
-      - operations/confidential-networks.md
-      - operations/admit-and-suspend-banks.md
+      - operations/monitoring.md
+      - operations/backup-and-recovery.md
+      - operations/capacity.md
+      - operations/run-a-node.md
+      - operations/kubernetes.md
+      - operations/external-services.md
+      - operations/join-a-network.md
       - operations/validators.md
-      - operations/certificates-and-addresses.md
       - operations/authentication.md
       - operations/keys.md
-      - guides/delegate-and-limit-keys.md
-      - operations/signers.md
-      - operations/monitoring.md
-      - operations/logs.md
-      - operations/access-log.md
-      - operating/alarms.md
-      - operations/backup-and-recovery.md
-      - operations/disaster-recovery.md
-      - operations/books-backup.md
-      - operations/books-database.md
-      - operations/books-cache.md
-      - operations/books-sharding.md
-      - operations/checkpoints.md
-      - guides/audit-export.md
-      - guides/audit-replay.md
-      - operations/load-balancing.md
-      - operations/api-gateways.md
-      - operations/external-services.md
-      - operations/upgrade.md
+      - operations/alarms.md
       - operations/troubleshooting.md
+      - operations/disaster-recovery.md
+      - operations/upgrade.md
+  - Audit:
+      - guides/audit-replay.md
+      - guides/audit-export.md
+      - security/compliance-controls.md
+      - security/simulation.md
+      - repository/THREAT_MODEL.md
+      - repository/SECURITY.md
   - Reference:
       - reference/python-sdk.md
       - reference/cli.md
@@ -137,19 +118,11 @@ nav:
       - reference/settings.md
       - reference/reason-codes.md
       - reference/metrics.md
-      - reference/sql-views.md
       - reference/audit-tables.md
       - reference/wire-formats.md
       - reference/benchmarks.md
       - reference/fraud-model-evaluation.md
       - reference/history-files.md
-  - Security:
-      - repository/THREAT_MODEL.md
-      - repository/SECURITY.md
-      - security/compliance-controls.md
-      - security/simulation.md
-      - security/campaign-pbft.md
-      - security/campaign-raft.md
   - Internals:
       - internals/architecture.md
       - internals/testing.md
@@ -161,6 +134,8 @@ nav:
           - consensus/pbft: repository/consensus/pbft/DESIGN.md
           - consensus/raft: repository/consensus/raft/DESIGN.md
           - contracts: repository/contracts/DESIGN.md
+          - contracts/queues: repository/contracts/queues/DESIGN.md
+          - network: repository/network/DESIGN.md
           - network/iso20022: repository/network/iso20022/DESIGN.md
           - network/proofs: repository/network/proofs/DESIGN.md
           - network/transport: repository/network/transport/DESIGN.md
@@ -172,6 +147,7 @@ nav:
           - node/observer: repository/node/observer/DESIGN.md
           - node/runtime: repository/node/runtime/DESIGN.md
           - node/storage: repository/node/storage/DESIGN.md
+          - server: repository/server/DESIGN.md
           - services/books: repository/services/books/DESIGN.md
           - services/fraud: repository/services/fraud/DESIGN.md
           - services/fraud/screening: repository/services/fraud/screening/DESIGN.md

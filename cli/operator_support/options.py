@@ -28,7 +28,7 @@ VoteKey = Annotated[
         "stands for the validator's name.",
     ),
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print the result as JSON.")]
+Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON document.")]
 
 
 def load_node_settings(path: Path, *, files: bool = True) -> NodeConfig:

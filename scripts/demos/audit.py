@@ -3,7 +3,6 @@ re-executes the month on Ray. No node runs.
 """
 
 import json
-import re
 import shutil
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
@@ -17,7 +16,7 @@ from localnet.network import OBSERVER, ScriptError
 from localnet.ray_cluster import ray_cluster, replay_killing_a_worker
 from tallystick.contracts.protocol_levels import NEWEST
 
-GUIDE = Path(__file__).parents[2] / "docs" / "guides" / "audit-export.md"
+EXAMPLES = Path(__file__).parents[2] / "examples" / "audit"
 CONFIG = f"observers/{OBSERVER}/node.toml"
 QUESTIONS = {
     2: "{}",
@@ -62,11 +61,9 @@ class AuditDemo(Demo):
 
     def run_guide_queries(self) -> None:
         self.console.begin_chapter("Ask in SQL", "DuckDB reads the files as they are.")
-        questions = re.findall(
-            r"### \d+\. (.*?)\n.*?```sql\n(.*?);\n```", GUIDE.read_text(), re.DOTALL
-        )
         for number, wrapper in QUESTIONS.items():
-            question, sql = questions[number - 1]
+            (example,) = EXAMPLES.glob(f"{number:02}-*.sql")
+            question, sql = example.read_text().removeprefix("-- ").rstrip(";\n").split("\n", 1)
             self.terminal.write_file(f"question-{number}.sql", wrapper.format(sql) + ";\n")
             self.console.print_line(f"[bold]{question}[/]")
             output = self.terminal.run(f"audit query export --file question-{number}.sql")

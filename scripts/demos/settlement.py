@@ -39,6 +39,29 @@ class SettlementDemo(Demo):
         self.verify_receipts_offline()
         self.pay_shop()
 
+    def print_next_steps(self) -> None:
+        console, summary = self.console, self.summary
+        rejected = sum(summary["rejected"].values())
+        console.print_heading("What happened")
+        for line in (
+            f"Four banks settled {summary['settled']:,} payments, and the ledger rejected {rejected:,}.",
+            f"The leader crashed, and payments resumed after {summary['leaderless_ms']:,.0f} ms.",
+            "No payment was lost or paid twice: all balances match a separate calculation.",
+            "Receipts were verified offline, with only the genesis file.",
+        ):
+            console.print_line(line)
+        if self.options.keep:
+            super().print_next_steps()
+            return
+        console.print_heading("Try next")
+        for command, purpose in (
+            ("--keep", "leave the network running, and pay on it"),
+            ("production", "two banks with every control turned on"),
+            ("--list", "find the demo for your role"),
+        ):
+            console.print_command(f"./scripts/demo {command:12} # {purpose}")
+        console.print_line("To write your first program, follow docs/quickstart.md.")
+
     async def run_day(self) -> None:
         rows = list(read_rows(DAY_FILE))
         issuances = [row for row in rows if row.payer == CENTRAL_BANK]

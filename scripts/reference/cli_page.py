@@ -1,6 +1,7 @@
 """Generates `cli.md` from the command tree that `tallystick --help` shows."""
 
 import inspect
+from collections import Counter
 from collections.abc import Iterator
 from enum import Enum
 from typing import Any, Final
@@ -17,6 +18,7 @@ from reference.formatting import (
     render_link,
     render_page,
     render_table,
+    wrap,
 )
 
 Command = Any
@@ -24,6 +26,9 @@ Parameter = Any
 """Typer keeps the classes of its commands and parameters in a private module."""
 
 _TYPES: Final = {"str": "text", "int": "integer", "float": "number"}
+_OPTION_COLUMNS: Final = ("Option", "Value", "Default", "Description")
+SHARED_BY_MIN: Final = 20
+"""The number of commands from which an option is described once, under "Shared options"."""
 
 INTRODUCTION: Final = """\
 This page lists every command and option of `tallystick`. Add `--help` to any command to see the
@@ -72,10 +77,16 @@ printed its ready document, read the error on standard error.
 def generate() -> str:
     visible_commands = dict(_walk_commands("tallystick", typer.main.get_command(program.app)))
     blocks = [INTRODUCTION, "## Commands", _render_index("tallystick", visible_commands)]
+    shared_rows = _find_shared_options(visible_commands)
+    blocks += [
+        "## Shared options",
+        "These options have the same meaning in every command that lists them as shared.",
+        render_table(_OPTION_COLUMNS, shared_rows),
+    ]
     blocks += ["## Environment variables", *_render_environment(visible_commands), EXIT_CODES]
     for path, command in visible_commands.items():
         blocks += [f"{'##' if path.count(' ') == 1 else '###'} `{path}`"]
-        blocks += _render_command(path, command, visible_commands)
+        blocks += _render_command(path, command, visible_commands, shared_rows)
     return render_page("Command-line reference", *blocks)
 
 
@@ -120,11 +131,49 @@ def _render_environment(visible_commands: dict[str, Command]) -> list[str]:
     ]
 
 
-def _render_command(path: str, command: Command, visible_commands: dict[str, Command]) -> list[str]:
+def _list_parameters(command: Command, kind: str) -> list[Parameter]:
     documented = getattr(command, "documented_params", command.params)
-    parameters = [parameter for parameter in documented if not parameter.hidden]
-    arguments = [parameter for parameter in parameters if parameter.param_type_name == "argument"]
-    options = [parameter for parameter in parameters if parameter.param_type_name == "option"]
+    return [
+        parameter
+        for parameter in documented
+        if parameter.param_type_name == kind and not parameter.hidden
+    ]
+
+
+def _list_option_rows(command: Command) -> list[tuple[str, ...]]:
+    return [
+        (
+            join_code_spans([*option.opts, *option.secondary_opts]),
+            _format_value_type(option),
+            _format_default(option),
+            _format_description(option),
+        )
+        for option in _list_parameters(command, "option")
+    ]
+
+
+def _find_shared_options(visible_commands: dict[str, Command]) -> list[tuple[str, ...]]:
+    """Return the rows that many commands repeat.
+
+    An option stays with its command if it is required, or if its name usually means something else.
+    """
+    rows = [row for command in visible_commands.values() for row in _list_option_rows(command)]
+    uses_by_name = Counter(row[0] for row in rows)
+    return sorted(
+        row
+        for row, count in Counter(rows).items()
+        if count >= SHARED_BY_MIN and 2 * count > uses_by_name[row[0]] and row[2] != "required"
+    )
+
+
+def _render_command(
+    path: str,
+    command: Command,
+    visible_commands: dict[str, Command],
+    shared_rows: list[tuple[str, ...]],
+) -> list[str]:
+    arguments, options = _list_parameters(command, "argument"), _list_option_rows(command)
+    shared = ", ".join(row[0].replace(", ", "/") for row in options if row in shared_rows)
     subcommands = _render_index(path, visible_commands)
     usage = [path, *["[OPTIONS]"] * bool(options), *map(_argument_usage, arguments)]
     return [
@@ -142,18 +191,8 @@ def _render_command(path: str, command: Command, visible_commands: dict[str, Com
                 for parameter in arguments
             ],
         ),
-        render_table(
-            ("Option", "Value", "Default", "Description"),
-            [
-                (
-                    join_code_spans([*parameter.opts, *parameter.secondary_opts]),
-                    _format_value_type(parameter),
-                    _format_default(parameter),
-                    _format_description(parameter),
-                )
-                for parameter in options
-            ],
-        ),
+        render_table(_OPTION_COLUMNS, [row for row in options if row not in shared_rows]),
+        wrap(f"[Shared options](#shared-options): {shared}.") if shared else "",
         to_markdown(inspect.cleandoc(command.epilog or ""), "text"),
     ]
 

@@ -100,6 +100,10 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
     assert result.returncode == 0, result.stdout + result.stderr
     summary = json.loads(summary_file.read_text())
     assert {key: summary[key] for key in SUMMARIES[name]} == SUMMARIES[name]
+    if name == "settlement":
+        ending = result.stdout.partition("What happened")[2]
+        assert f"settled {summary['settled']:,} payments" in ending
+        assert "Try next" in ending
     if name == "iso":
         assert summary["views"]["deal, bank-b to bank-c"] == ["bank-b", "bank-c", "regulator"]
         assert summary["views"]["netted, bank-c to bank-a"] == ["bank-a", "bank-c", "regulator"]

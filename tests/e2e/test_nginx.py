@@ -32,7 +32,7 @@ def run_nginx(folder: Path, server_folder: Path) -> Iterator[str]:
         prepare(server_directory)
     except ScriptError as error:
         pytest.skip(f"no nginx: {error}")
-    config = (ROOT / "docs" / "tiles.nginx.conf").read_text()
+    config = (ROOT / "examples" / "tiles.nginx.conf").read_text()
     config = config.replace("127.0.0.1:8645", f"127.0.0.1:{port}")
     config = config.replace("/srv/tallystick/tiles", str(folder))
     (server_folder / "server.conf").write_text(config)

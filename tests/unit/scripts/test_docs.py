@@ -22,6 +22,8 @@ ROOT = Path(__file__).resolve().parents[3]
 REFERENCE = ROOT / "docs/reference"
 EARLIER_NAMES = {earlier.removeprefix("Wallet.") for earlier, _ in read_renames("Python")}
 """The public names that only the glossary lists."""
+MOVED_PAGES = ("operating/alarms.md",)
+"""Pages that only forward the links in released alerting rules."""
 
 needs_mkdocs = pytest.mark.skipif(
     find_spec("mkdocs") is None, reason="MkDocs is not installed (./scripts/setup --docs)"
@@ -65,6 +67,22 @@ def test_sdk_reference_lists_every_public_name() -> None:
         and name not in EARLIER_NAMES
     ]
     assert [name for name in methods if not re.search(rf"`(Wallet\.)?{name}`", page)] == []
+
+
+def test_index_and_navigation_list_every_page() -> None:
+    folder = ROOT / "docs"
+    pages = {path.relative_to(folder).as_posix() for path in folder.rglob("*.md")}
+    pages -= {"README.md", *MOVED_PAGES}
+    index = set(re.findall(r"\]\(([^)#]+)", (folder / "README.md").read_text("utf-8")))
+    navigation = set(re.findall(r"\S+\.md", (ROOT / "mkdocs.yml").read_text("utf-8")))
+    assert (pages - index, pages - navigation) == (set(), set())
+
+
+def test_cli_reference_describes_shared_option_once_and_names_it_per_command() -> None:
+    page = (REFERENCE / "cli.md").read_text("utf-8")
+    assert page.count("| `--as` | text |  | Act as this participant") == 1
+    section = page.partition("### `tallystick account balance`")[2].partition("\n#")[0]
+    assert {"--as", "--network", "-n", "--confirmed"} <= set(re.findall(r"`(-[\w-]+)`", section))
 
 
 def test_every_setting_has_description() -> None:

@@ -30,7 +30,8 @@ from tests.vectors.levels.history_builder import HOUR_MS, START_MS, HistoryBuild
 from tests.vectors.levels.queues import TIMED, QueueScenario
 
 DOCS = Path(__file__).parents[5] / "docs"
-QUERIES = re.findall(r"```sql\n(.*?)```", (DOCS / "guides/audit-export.md").read_text(), re.DOTALL)
+GUIDE = (DOCS / "guides/audit-export.md").read_text()
+QUERIES = [(DOCS / "guides" / link).read_text() for link in re.findall(r"\((\S+\.sql)\)", GUIDE)]
 A, B = "Alder", "Birch"
 
 

@@ -14,7 +14,7 @@ from tallystick.services.db.connections import Database, open_database
 from tests.books.ledgers import EverydayScenario, build_everyday_scenario, load_books
 from tests.books.postgres import Server
 
-PAGE = Path(__file__).resolve().parents[5] / "docs/reference/sql-views.md"
+PAGE = Path(__file__).resolve().parents[5] / "docs/reference/audit-tables.md"
 
 
 def fetch_rows(connection: Connection, statement: str) -> list[tuple[object, ...]]:
@@ -34,12 +34,10 @@ async def test_reference_lists_all_columns_and_example_runs(
 
     await load_books(database, scenario.fake_ledger)
     page = PAGE.read_text("utf-8")
-    sections = re.findall(r"^### `(v1_\w+)`\n([^#]*)", page, re.MULTILINE)
+    sections = re.findall(r"^### `(v1_\w+)`\n\nColumns: ([^.]*)", page, re.MULTILINE)
     assert len(sections) == 6
     for view, section in sections:
-        assert re.findall(r"^\| `(\w+)`", section, re.MULTILINE) == await database.read(
-            list_columns, view
-        )
+        assert re.findall(r"`(\w+)`", section) == await database.read(list_columns, view)
     (query,) = re.findall(r"^SELECT [^;]*", page, re.MULTILINE)
     assert await database.read(
         fetch_rows, query.replace("01-06", "01-07").replace("01-05", "01-06")
