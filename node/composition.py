@@ -174,6 +174,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             shared.telemetry.registry,
             config.screening_service,
             config.assessment_outage_wait_s,
+            driver.submit,
         )
         dependencies = ApiDependencies(
             network=shared.network,

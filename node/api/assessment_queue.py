@@ -43,6 +43,8 @@ class QueuedPayment(NamedTuple):
     raw: bytes
     need: AssessmentNeed
     payee_credential: str = ""
+    may_attach: bool = False
+    """Whether the payment may be submitted together with its attestation."""
 
 
 class AttestationResult(NamedTuple):
@@ -50,6 +52,8 @@ class AttestationResult(NamedTuple):
 
     service: bytes
     answer: Answer
+    payment: Answer | None = None
+    """The result for the payment, if it was attached to the attestation."""
 
 
 class QueueResult(NamedTuple):
@@ -64,9 +68,12 @@ class QueueResult(NamedTuple):
 
 
 Ordering: TypeAlias = Callable[
-    [Sequence[bytes], set[bytes]], Awaitable[Mapping[bytes, AttestationResult]]
+    [Sequence[bytes], set[bytes], Sequence[QueuedPayment]],
+    Awaitable[Mapping[bytes, AttestationResult]],
 ]
-"""Orders those attestations that are about the given digests, and returns them by digest."""
+"""Orders those attestations that are about the given digests, with the given payments attached,
+and returns them by digest.
+"""
 
 
 @dataclass(slots=True, eq=False)
@@ -166,7 +173,7 @@ class AssessmentQueue:
         attested_by_digest: dict[bytes, AttestationResult] = {}
         for ordering in list(submission.orderings):
             attested_by_digest.update(await asyncio.shield(ordering))
-        for raw, need, _ in payments:
+        for raw, need, *_ in payments:
             if need.digest in attested_by_digest:
                 result.attested[raw] = attested_by_digest[need.digest]
         return result
@@ -257,11 +264,19 @@ class AssessmentQueue:
             for payment, submission in answered_entries
             if submission.is_waiting or payment.need.is_strict
         }
-        ordering_task = asyncio.ensure_future(self._order(attestations[:processed], digests))
-        self._orderings.add(ordering_task)
-        ordering_task.add_done_callback(self._orderings.discard)
         for payment, submission in answered_entries:
             submission.unanswered.pop(payment.raw, None)
+        # A submission that spans several batches is not attached, so that it keeps its order.
+        attached = [
+            payment
+            for payment, owner in answered_entries
+            if payment.may_attach and owner.is_waiting and not (owner.unanswered or owner.orderings)
+        ]
+        ordering = self._order(attestations[:processed], digests, attached)
+        ordering_task = asyncio.ensure_future(ordering)
+        self._orderings.add(ordering_task)
+        ordering_task.add_done_callback(self._orderings.discard)
+        for _, submission in answered_entries:
             if not submission.orderings or submission.orderings[-1] is not ordering_task:
                 submission.orderings.append(ordering_task)
             if not submission.unanswered:

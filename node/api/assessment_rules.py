@@ -79,6 +79,10 @@ class AssessmentNeed(NamedTuple):
     """The network's screening service, if a bank's result cannot replace its own."""
     awaited: frozenset[bytes] = frozenset()
     """The services without whose result a limit row holds or rejects the payment."""
+    is_attachable: bool = False
+    """Whether the payment may share a block with its attestation. The other validators then get it
+    early, so it must be unable to settle if a malicious one omits the attestation.
+    """
 
     @property
     def is_strict(self) -> bool:
@@ -187,15 +191,20 @@ class LedgerAssessmentRules:
         holds_unscored = score_rule is not None and score_rule.none_waits
         stopping_rules = [rule for rule in rules if rule.row.if_missing >= HOLD]
         is_required = holds_unscored or bool(stopping_rules)
-        is_binding = decode_level(reader.record(LEVEL_KEY)).binding_orders
+        level = decode_level(reader.record(LEVEL_KEY))
+        is_binding = level.binding_orders
         services, screeners, network_screener = _select_services(
             rules, score_rule is not None, key.bank, self._get_role_holder, is_binding
         )
         awaited, _, _ = _select_services(
             stopping_rules, False, key.bank, self._get_role_holder, is_binding
         )
+        # The result of a second service could replace the omitted one.
+        role_keys = bank_role_key(key.bank, ATTESTER), _SCORER_ROLE_KEY, _SCREENER_ROLE_KEY
+        holders = set(filter(None, map(self._get_role_holder, role_keys)))
+        is_attachable = level.guards_pending and len(holders) == 1 and holders == awaited
         return AssessmentNeed(
-            b"", wait_ms, is_required, services, screeners, network_screener, awaited
+            b"", wait_ms, is_required, services, screeners, network_screener, awaited, is_attachable
         )
 
     def _get_role_holder(self, key: bytes) -> bytes | None:

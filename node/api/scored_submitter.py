@@ -1,8 +1,9 @@
 """Has payments scored, screened and monitored before the node submits them to consensus.
 
 Each payment goes to the services that `assessment_rules` selects. Their signed attestations are
-ordered first. If a running service is too busy, a payment that is screened or that requires its
-assessment is refused with OVERLOADED, and the client sends it again.
+ordered first: in the payment's own block if it can be attached to them, or else in an earlier one.
+If a running service is too busy, a payment that is screened or that requires its assessment is
+refused with OVERLOADED, and the client sends it again.
 
 If a service is down, a payment that a limit row would stop for the missing result waits at this
 node for a limited time. Any other proceeds without the result, and its rules decide the outcome.
@@ -11,7 +12,7 @@ node for a limited time. Any other proceeds without the result, and its rules de
 import asyncio
 import time
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import MappingProxyType
@@ -62,6 +63,9 @@ _BUSY_REASONS: Final = (
 """The reasons of an attestation that is not final only because the network is busy."""
 
 _Assignments: TypeAlias = defaultdict[AssessmentQueue, list[QueuedPayment]]
+_SubmitAttached: TypeAlias = Callable[
+    [Sequence[bytes], Wait, None, float, int], Awaitable[tuple[Answer, ...]]
+]
 
 log = structlog.get_logger("scores")
 
@@ -74,6 +78,8 @@ class _Progress:
         self.attesters: defaultdict[bytes, set[bytes]] = defaultdict(set)
         """The services whose attestations became final."""
         self.refusals: dict[bytes, Answer] = {}
+        self.submitted: dict[bytes, Answer] = {}
+        """The results of the payments that the node accepted with their attestations."""
         self.outages: defaultdict[bytes, set[AssessmentQueue]] = defaultdict(set)
         """The queues of the services that were down."""
 
@@ -93,7 +99,9 @@ class _Progress:
         for (queue, _), (attested, unanswered, unavailable) in zip(groups, results, strict=True):
             for raw in unavailable:
                 self.outages[raw].add(queue)
-            for raw, (service, answer) in attested.items():
+            for raw, (service, answer, result) in attested.items():
+                if result and result.state != "refused" and result.body_id == body_id(raw):
+                    self.submitted[raw] = result
                 if answer.state == "final":
                     self.attesters[raw].add(service)
                 elif answer.reason is RejectReason.TOO_FAR_DEADLINE:
@@ -119,13 +127,16 @@ class ScoredSubmitter:
         registry: CollectorRegistry,
         screening_service: str = "",
         outage_wait_s: float = 0,
+        submit_attached: _SubmitAttached | None = None,
     ) -> None:
         """Create the submitter. `service_url` and `screening_service` are the URLs of services that
         do not connect by themselves, such as http://127.0.0.1:7692. Either can be empty.
-        `outage_wait_s` is the node's `assessment_outage_wait_s`.
+        `outage_wait_s` is the node's `assessment_outage_wait_s`. `submit_attached` is
+        `Driver.submit`, without which no payment is attached.
         """
         self.rules = rules
         self._node = node
+        self._submit_attached = submit_attached
         self._now_ms = now_ms
         counter = Counter(
             "tallystick_scores",
@@ -178,12 +189,17 @@ class ScoredSubmitter:
         started_s = time.monotonic()
         delayed = {raw: self._delayed[raw] for raw in needs if raw in self._delayed}
         needs = {raw: need for raw, need in needs.items() if raw not in delayed}
+        # All of a request's transactions are attached or none, so that they keep their order.
+        may_attach = wait is Wait.FINAL and all(
+            raw in needs and needs[raw].is_attachable for raw in bodies
+        )
         answers, outages = await self._assess(
             needs,
             min(timeout_s, QUEUE_S_MAX),
             payee_credentials,
             self._outage_wait_s > 0,
             is_fallback,
+            may_attach,
         )
         if len(self._delayed) + len(outages) > QUEUED_PAYMENTS_MAX:
             answers |= _refuse_as_overloaded(outages)
@@ -229,14 +245,16 @@ class ScoredSubmitter:
         credentials: Mapping[bytes, str],
         may_wait: bool,
         is_fallback: bool = False,
+        may_attach: bool = False,
     ) -> tuple[dict[bytes, Answer], dict[bytes, AssessmentQueue]]:
-        """Have payments assessed, and return those that cannot be ordered now: the refused ones,
-        and with `may_wait` those that must wait for a service that is down, with its queue.
+        """Have payments assessed, and return those that must not be submitted now: the refused and
+        the attached ones, and with `may_wait` those that wait for a service, with its queue.
         """
         progress = _Progress(needs, queue_s)
         if self._score_client or self._screening_client:
             await progress.collect_attestations(self._assign_to_urls(needs, credentials))
-        await progress.collect_attestations(self._assign_to_services(progress, credentials))
+        assignments = self._assign_to_services(progress, credentials, may_attach)
+        await progress.collect_attestations(assignments)
         if is_fallback:
             self._refuse_without_service(progress)
         outages = {
@@ -246,7 +264,7 @@ class ScoredSubmitter:
             if may_wait and raw not in progress.refusals
         }
         self._count_results(progress, outages)
-        return progress.refusals, outages
+        return progress.refusals | progress.submitted, outages
 
     def _delay_payments(
         self,
@@ -312,7 +330,7 @@ class ScoredSubmitter:
         return assignments
 
     def _assign_to_services(
-        self, progress: _Progress, credentials: Mapping[bytes, str]
+        self, progress: _Progress, credentials: Mapping[bytes, str], may_attach: bool
     ) -> _Assignments:
         """Assign payments to the services that have not attested them yet."""
         assignments: _Assignments = defaultdict(list)
@@ -323,7 +341,7 @@ class ScoredSubmitter:
                 queue = self.get_queue(service)
                 if need.is_strict or queue.is_connected:
                     credential = credentials.get(raw, "") if service in need.screeners else ""
-                    assignments[queue].append(QueuedPayment(raw, need, credential))
+                    assignments[queue].append(QueuedPayment(raw, need, credential, may_attach))
         return assignments
 
     def _refuse_without_service(self, progress: _Progress) -> None:
@@ -364,7 +382,11 @@ class ScoredSubmitter:
         return FraudServiceClient(url, self._create_queue(url), self.take_batch, report_failure)
 
     async def _order_attestations(
-        self, service_name: str, attestations: Sequence[bytes], digests: set[bytes]
+        self,
+        service_name: str,
+        attestations: Sequence[bytes],
+        digests: set[bytes],
+        attached: Sequence[QueuedPayment],
     ) -> dict[bytes, AttestationResult]:
         """Implement `assessment_queue.Ordering`. An invalid attestation voids its whole batch."""
         try:
@@ -382,18 +404,47 @@ class ScoredSubmitter:
             if failure := self.rules.find_attestation_error(transaction):
                 self._report_failure(service_name, failure)
                 return {}
-        raws = [raw for raw, attestation in transactions.items() if attestation.id in digests]
+        raws = {item.id: raw for raw, item in transactions.items() if item.id in digests}
         if not raws:
             return {}
-        try:
-            answers = await self._node.submit(raws, Wait.FINAL, None, ORDERING_TIMEOUT_S)
-        except (Refused, OperationalError):
-            answers = tuple(_refuse_as_overloaded(raws).values())
-        self._report_failure(service_name, _describe_ordering_failure(answers))
-        return {
-            transactions[raw].id: AttestationResult(transactions[raw].account, answer)
-            for raw, answer in zip(raws, answers, strict=True)
+        payments = {
+            raws[need.digest]: raw
+            for raw, need, *_ in attached
+            if need.digest in raws and transactions[raws[need.digest]].account in need.services
         }
+        answers = await self._submit_attestations(raws.values(), payments)
+        failure = _describe_ordering_failure([answers[raw] for raw in raws.values()])
+        self._report_failure(service_name, failure)
+        return {
+            digest: AttestationResult(
+                transactions[raw].account, answers[raw], answers.get(payments.get(raw, b""))
+            )
+            for digest, raw in raws.items()
+        }
+
+    async def _submit_attestations(
+        self, attestations: Iterable[bytes], payments: Mapping[bytes, bytes]
+    ) -> dict[bytes, Answer]:
+        """Return the results of attestations, and of the `payments` that were attached to them."""
+        submit_attached = self._submit_attached if payments else None
+        raws = list(dict.fromkeys([*payments, *attestations]))
+        try:
+            if submit_attached is None:
+                results = await self._node.submit(raws, Wait.FINAL, None, ORDERING_TIMEOUT_S)
+                return dict(zip(raws, results, strict=True))
+            raws += payments.values()
+            results = await submit_attached(
+                raws, Wait.FINAL, None, ORDERING_TIMEOUT_S, len(payments)
+            )
+        except Refused:
+            return _refuse_as_overloaded(raws)
+        except OperationalError:
+            return {raw: Answer("pending", body_id(raw)) for raw in raws}
+        answers = dict(zip(raws, results, strict=True))
+        if any(_is_ordered_before(answers[raw], answers[key]) for key, raw in payments.items()):
+            log.warning("a payment was ordered before its attestation; using two blocks from now")
+            self._submit_attached = None
+        return answers
 
     def _report_failure(self, service_name: str, failure: str) -> None:
         """Log a service's failure unless it is the same as its last. An empty one is a success."""
@@ -404,6 +455,11 @@ class ScoredSubmitter:
 
 def _refuse_as_overloaded(raws: Iterable[bytes]) -> dict[bytes, Answer]:
     return {raw: Answer("refused", body_id(raw), RejectReason.OVERLOADED) for raw in raws}
+
+
+def _is_ordered_before(payment: Answer, attestation: Answer) -> bool:
+    is_earlier = (payment.height, payment.index) < (attestation.height, attestation.index)
+    return payment.state == "final" and (is_earlier or attestation.state in ("pending", "received"))
 
 
 def _describe_ordering_failure(answers: Sequence[Answer]) -> str:

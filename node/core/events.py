@@ -75,6 +75,10 @@ class Submit(Struct, frozen=True):
     bodies: tuple[bytes, ...]
     wait: Wait
     participant: ParticipantId | None = None
+    attached_count: int = 0
+    """How many of the last transactions are payments, each attached to the attestation at the same
+    index from the start (`node.core.mempool.attached_payments`).
+    """
 
 
 class SubmitMany(Struct, frozen=True):

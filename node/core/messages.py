@@ -16,6 +16,7 @@ from tallystick.node.core.ledger.pruning_boundary import PruningBoundary
 
 Raw = Annotated[bytes, Meta(max_length=bounds.TRANSACTION_BYTES_MAX)]
 Id = Annotated[BodyId, Meta(min_length=32, max_length=32)]
+ATTACHED_PER_FRAME_MAX = bounds.BODIES_PER_FRAME_MAX // 2
 
 
 # -- Transactions ----------------------------------------------------------------------------------
@@ -48,7 +49,14 @@ class BodiesResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields
     bodies: Annotated[tuple[Raw, ...], Meta(max_length=bounds.BODIES_PER_FRAME_MAX)]
 
 
-BodyMessage: TypeAlias = Forward | Held | BodiesRequest | BodiesResponse
+class AttachedPayments(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=5):
+    """Forwards or serves payments that must not be ordered before their attestations."""
+
+    payments: Annotated[tuple[tuple[Id, Raw], ...], Meta(max_length=ATTACHED_PER_FRAME_MAX)]
+    """The body id of each payment's attestation, and the payment."""
+
+
+BodyMessage: TypeAlias = Forward | Held | BodiesRequest | BodiesResponse | AttachedPayments
 BODY_MESSAGE: Codec[BodyMessage] = Codec(BodyMessage, bytes_max=bounds.BODIES_FRAME_BYTES_MAX)
 
 

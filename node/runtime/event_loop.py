@@ -248,6 +248,7 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         wait: Wait,
         participant: ParticipantId | None = None,
         timeout_s: float = 10.0,
+        attached_count: int = 0,
     ) -> tuple[Answer, ...]:
         """Submit transactions and return one result for each, once they reach the stage given by
         `wait` or `timeout_s` expires.
@@ -255,11 +256,11 @@ class Driver(Generic[ReaderT_co, StatusT_co]):
         On timeout, the results show the stage reached so far. Raises `Refused` with NOT_READY or
         OVERLOADED if nothing was accepted. Raises `OperationalError` if the outcome is unknown, in
         which case the caller should query by (account, id). Cancelling the call does not cancel the
-        transactions.
+        transactions. `attached_count` is as in `events.Submit`.
         """
         if not self._running:
             raise Refused(RejectReason.NOT_READY, self._halt_reason or "")
-        return await self._submissions.submit(bodies, wait, participant, timeout_s)
+        return await self._submissions.submit(bodies, wait, participant, timeout_s, attached_count)
 
     def prune_rows(self, deletions: Pairs, read_height: int) -> None:
         """Ask the replica to prune old ledger rows as part of its next database write.

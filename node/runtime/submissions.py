@@ -62,6 +62,7 @@ class Submissions:
         wait: Wait,
         participant: ParticipantId | None,
         timeout_s: float,
+        attached_count: int = 0,
     ) -> tuple[Answer, ...]:
         """Submit transactions and return their results. See `Driver.submit`."""
         if len(self._futures) >= SUBMISSIONS_MAX:
@@ -72,7 +73,8 @@ class Submissions:
         self._futures[token] = future
         if not self._queued_submissions:
             loop.call_soon(self._deliver_queued_submissions, context=self._context)
-        self._queued_submissions.append(Submit(token, tuple(bodies), wait, participant))
+        submit = Submit(token, tuple(bodies), wait, participant, attached_count)
+        self._queued_submissions.append(submit)
         deadline = self._deadlines[timeout_s]
         deadline.tokens.add(token)
         try:

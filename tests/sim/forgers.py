@@ -43,6 +43,8 @@ CODECS = {
 }
 CHANNELS = {kind: channel for channel, (_, union) in CODECS.items() for kind in get_args(union)}
 """The channel of every type of message."""
+FORGED_TYPES = [kind for kind in CHANNELS if kind is not messages.AttachedPayments]
+"""Forgers run below level 8, where validators ignore `AttachedPayments`."""
 _TYPES = {(channel, kind.__struct_config__.tag): kind for kind, channel in CHANNELS.items()}
 
 VOTING_TYPES = frozenset({pbft.Proposal, pbft.Vote, pbft.ViewChange, pbft.NewView})
@@ -167,7 +169,7 @@ class Coalition:
         if self.rng.random() < 0.5:
             self._take_leadership(2 * self.world.plan.members)
         else:
-            self._arm_round(self.rng.choice(list(CHANNELS)))
+            self._arm_round(self.rng.choice(FORGED_TYPES))
 
     def _take_leadership(self, tries: int) -> None:
         """Have the honest leaders hand over until a forger leads, and then attack a proposal."""

@@ -339,6 +339,9 @@ class OverfillingMempool:
     def select_for_block(self, transactions_max: int, work_max: int) -> list[CheckedBody]:
         return self.pool.select_for_block(4 * transactions_max, 4 * work_max)
 
+    def select_attached(self, bodies: Sequence[CheckedBody]) -> list[CheckedBody]:
+        return self.pool.select_attached(bodies)
+
     def requeue_left_out(
         self, included: Sequence[CheckedBody], left_out: Sequence[CheckedBody]
     ) -> None:

@@ -32,6 +32,9 @@ class CensoringPool:
         self.pool.mark_proposed([entry.body.body_id for entry in hidden])
         return self.pool.select_for_block(count, work)
 
+    def select_attached(self, bodies) -> list[CheckedBody]:
+        return self.pool.select_attached(bodies)
+
     def requeue_left_out(self, included, left_out) -> None:
         self.pool.requeue_left_out(included, left_out)
 

@@ -12,6 +12,7 @@ from itertools import groupby, repeat
 from operator import attrgetter
 
 from tallystick.network.wire import bounds
+from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import BodyId, ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import body_ids
@@ -20,6 +21,10 @@ from tallystick.node.core.block_time import WallClockTracker
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import BodyVerdict, CheckedBody, InvalidBody, Submit
+from tallystick.node.core.mempool.attached_payments import (
+    allows_attached_payments,
+    encode_attached_messages,
+)
 from tallystick.node.core.mempool.availability_acks import build_accepted_response
 from tallystick.node.core.mempool.durable_batches import Batches
 from tallystick.node.core.mempool.pending_upgrades import explain_readiness_error
@@ -86,11 +91,15 @@ class ClientIntake:
         raw_bodies = [raw for submit in submits for raw in submit.bodies]
         ids = body_ids(raw_bodies)
         positions: list[tuple[int, int]] = []  # (submission token, index in the submission)
+        attestations: dict[tuple[int, int], BodyId] = {}
         for submit in submits:
             start = len(positions)
             count = len(submit.bodies)
             submissions.open_submission(submit.token, submit.wait, ids[start : start + count])
             positions += zip(repeat(submit.token), range(count), strict=False)
+            if submit.attached_count:
+                attested = zip(positions[-submit.attached_count :], ids[start:], strict=False)
+                attestations.update(attested)
         capacity = bank_capacity = self.remaining_capacity
         if participant is not None:
             checking_count = self._checking_by_bank.get(participant, 0)
@@ -102,7 +111,8 @@ class ClientIntake:
                 self._refuse(*positions[index], body_id, RejectReason.OVERSIZED)
             elif body_id in pending_ids and self._is_pending_for_bank(body_id, participant):
                 submissions.subscribe(body_id, *positions[index])
-                self._report_progress(body_id, *positions[index], now_ms)
+                if positions[index] not in attestations:
+                    self._report_progress(body_id, *positions[index], now_ms)
             elif len(new_indexes) >= capacity:
                 self._refuse(*positions[index], body_id, RejectReason.OVERLOADED)
             elif len(new_indexes) >= bank_capacity:
@@ -112,7 +122,8 @@ class ClientIntake:
             else:
                 new_indexes.append(index)
         if new_indexes:
-            origin = FromClient(tuple([positions[index] for index in new_indexes]), participant)
+            new_positions = tuple([positions[index] for index in new_indexes])
+            origin = FromClient(new_positions, participant, attestations)
             self._adjust_unverified_count(participant, len(new_indexes))
             bodies = [raw_bodies[index] for index in new_indexes]
             new_ids = [ids[index] for index in new_indexes]
@@ -129,7 +140,7 @@ class ClientIntake:
         self._adjust_unverified_count(origin.participant, -len(results))
         keys = {result.key for result in results if isinstance(result, CheckedBody)}
         used_ids.watch(keys)
-        self._add_verified_transactions(origin, results, now_ms)
+        self._add_verified_transactions(origin, results, now_ms, step)
         used_ids.unwatch([key for key in keys if not batches.pool.has_key(key)])
         # If no other verification is in progress, nothing will join this batch soon.
         batches.flush(now_ms, step, force=not self._checking_count)
@@ -148,13 +159,15 @@ class ClientIntake:
         batches.submissions.reply_with_current_status(token)
 
     def _add_verified_transactions(
-        self, origin: FromClient, check_results: tuple[BodyVerdict, ...], now_ms: int
+        self, origin: FromClient, check_results: tuple[BodyVerdict, ...], now_ms: int, step: Step
     ) -> None:
         """Add verified transactions to the mempool, and queue the new ones for forwarding."""
         batches = self.batches
         pool = batches.pool
         submissions = batches.submissions
         new_transactions: dict[BodyId, PendingTransaction] = {}
+        attached: dict[BodyId, BodyId] = {}
+        may_attach = bool(origin.attestations) and allows_attached_payments(batches.ledger)
         count_by_bank: dict[int, int] = {}
         senders: set[bytes] = {
             body.transaction.account for body in check_results if isinstance(body, CheckedBody)
@@ -169,15 +182,28 @@ class ClientIntake:
                 and count_by_bank.get(result.bank, 0) >= pool.remaining_bank_capacity(result.bank)
             ):
                 result = Answer("refused", body_id, RejectReason.QUOTA_SPENT, BANK_FULL_MESSAGE)
+            attestation = origin.attestations.get((token, index)) if origin.attestations else None
+            if attestation and not (
+                may_attach and (attestation in new_transactions or attestation in pool)
+            ):
+                result = Answer("refused", body_id, RejectReason.NOT_READY)
             if isinstance(result, Answer):
                 submissions.update_status(token, index, result)
                 continue
             submissions.subscribe(body_id, token, index)
             if body_id in pool:
-                self._report_progress(body_id, token, index, now_ms)
+                if not attestation:
+                    self._report_progress(body_id, token, index, now_ms)
             elif body_id not in new_transactions:
                 new_transactions[body_id] = result
                 count_by_bank[result.bank] = count_by_bank.get(result.bank, 0) + 1
+                if attestation:
+                    attached[body_id] = attestation
+        if attached:
+            # They are sent first, because the leader proposes the attestations on arrival.
+            arrivals = [new_transactions.pop(body_id) for body_id in attached]
+            for message in encode_attached_messages(batches.add_attached(arrivals, attached, step)):
+                step.send(Channel.BODIES, message)
         batches.add(new_transactions.values())
         raw_bodies = {body_id: pending.body.raw for body_id, pending in new_transactions.items()}
         needs_ack = submissions.accept_waiters > 0 and any(
@@ -226,9 +252,10 @@ class ClientIntake:
         It is `received` once it has a row, because responses are sent only after all earlier
         writes. It is `accepted` if f+1 validators store our batch. A transaction that came from
         another validator or was restored from disk is not in one of our batches, so it is forwarded
-        in a new batch if this client waits for `accepted`.
+        in a new batch if this client waits for `accepted`. An attached payment is detached.
         """
         batches = self.batches
+        batches.detach((body_id,))
         submissions = batches.submissions
         forwarding = batches.forwarding
         pending = batches.pool.get(body_id)

@@ -7,7 +7,7 @@ are told `received` or `accepted`. Transactions enter through `node.core.mempool
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
@@ -15,11 +15,13 @@ import msgspec
 
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.ids import BodyId, NodeId
+from tallystick.network.wire.transactions.codec import body_ids as ids_of
 from tallystick.network.wire.vote_signing import batch_digest
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
+from tallystick.node.core.mempool.attached_payments import AttachedPayment, build_attached_row
 from tallystick.node.core.mempool.availability_acks import (
     BatchAcknowledgements,
     build_accepted_response,
@@ -52,8 +54,38 @@ class Batches:
         """Add transactions to the mempool. All of them must have arrived through the same
         validator.
         """
-        latest_deadline_ms = self.ledger.time_ms + self.ledger.genesis.parameters.max_validity_ms
-        self.arrived.extend(self.pool.add(*arrivals, latest_deadline_ms=latest_deadline_ms))
+        self.arrived.extend(self.pool.add(*arrivals, latest_deadline_ms=self._latest_deadline_ms))
+
+    @property
+    def _latest_deadline_ms(self) -> int:
+        return self.ledger.time_ms + self.ledger.genesis.parameters.max_validity_ms
+
+    def add_attached(
+        self, arrivals: list[PendingTransaction], attestations: Mapping[BodyId, BodyId], step: Step
+    ) -> list[AttachedPayment]:
+        """Add new payments, attach each to its attestation, and return them in that form. Their row
+        is written with the next synced write, at the latest with a vote for their block.
+        """
+        attached = {item.body.body_id: attestations[item.body.body_id] for item in arrivals}
+        payments = [(attached[item.body.body_id], item.body.raw) for item in arrivals]
+        items = build_attached_row(payments)
+        digest = batch_digest(ids_of(items))
+        step.later[schema.BATCH + digest] = encode_bodies(items)
+        self.forwarding.retain(digest, len(arrivals))
+        self.add(arrivals)
+        self.pool.assign_batch(attached, digest)
+        self.pool.attach(attached)
+        return payments
+
+    def detach(self, body_ids: Iterable[BodyId]) -> None:
+        """Detach those of these transactions that are attached. They are stored and forwarded
+        again, so that a restart keeps them detached and the leader detaches them too.
+        """
+        attached = self.pool.attached
+        if attached and (ids := [key for key in dict.fromkeys(body_ids) if key in attached]):
+            self.pool.detach(ids, self._latest_deadline_ms)
+            raws = {body.body_id: body.raw for body in self.pool.get_bodies(ids)}
+            self.forwarding.add(raws, 0, needs_ack=False)
 
     def add_stored(self, bodies: list[CheckedBody], entry_node: NodeId, digest: bytes) -> None:
         """Add transactions to the mempool that already belong to a stored batch.

@@ -23,6 +23,7 @@ from tallystick.node.core.events import BodyVerdict, CheckedBody
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.ledger.speculative_state import Layer
+from tallystick.node.core.mempool.attached_payments import split_row
 from tallystick.node.core.mempool.availability_acks import BatchAcknowledgements
 from tallystick.node.core.mempool.client_intake import ClientIntake
 from tallystick.node.core.mempool.durable_batches import Batches
@@ -53,11 +54,11 @@ class DiskIntake:
     def restore_batches(self, step: Step) -> None:
         """Request verification of every batch in the database."""
         for key, value in list(self.batches.ledger.store.scan(schema.BATCH)):
-            origin = FromDisk(key[len(schema.BATCH) :])
-            raw_bodies = tuple(_BODIES.decode(value))
-            step.request_transaction_check(
-                self.checks.begin(origin), raw_bodies, body_ids(raw_bodies)
-            )
+            raw_bodies, attestation_ids = split_row(_BODIES.decode(value))
+            ids = body_ids(raw_bodies)
+            attestations = dict(zip(ids, attestation_ids, strict=False))
+            origin = FromDisk(key[len(schema.BATCH) :], attestations)
+            step.request_transaction_check(self.checks.begin(origin), tuple(raw_bodies), ids)
 
     def on_checked(self, origin: FromDisk, results: tuple[BodyVerdict, ...], step: Step) -> None:
         """Add a restored batch's orderable transactions to the mempool, and delete its row if there
@@ -68,6 +69,8 @@ class DiskIntake:
         this may be the only copy, so the row is kept until a newer release can read it.
         """
         batches = self.batches
+        if not origin.attestations:
+            batches.detach(result.body_id for result in results)
         # A client may have resubmitted one of these transactions, which needs this row until its
         # new batch is stored.
         batches.flush(0, step, force=True)
@@ -79,6 +82,9 @@ class DiskIntake:
         new_bodies = batches.filter_orderable(valid_bodies)
         if new_bodies:
             batches.add_stored(new_bodies, batches.pool.node_id, origin.batch)
+            if origin.attestations:
+                ids = [body.body_id for body in new_bodies]
+                batches.pool.attach({body_id: origin.attestations[body_id] for body_id in ids})
         elif origin.batch not in batches.forwarding.pending_counts:
             # Otherwise a validator has forwarded the same batch in the meantime, and the row is
             # still needed.
@@ -165,6 +171,9 @@ class Intake:
             reason = RejectReason.PAST_DEADLINE
             detail = explain_clock_skew(ledger, reason, self.clock, self.clock.final_ms)
             submissions.notify_waiters(Answer("refused", expired.body.body_id, reason, detail))
+        if pool.attached:
+            final_ids = set(body_ids)
+            batches.detach([key for key, value in pool.attached.items() if value in final_ids])
         if LEVEL_KEY in layer.changes.records:
             self._on_protocol_upgrade(header.height, step)
         pool.promote_eligible(header.time_ms + ledger.genesis.parameters.max_validity_ms)

@@ -10,7 +10,7 @@ limit. `node.core.sync.block_server` serves final blocks, and `node.core.sync.fe
 requests.
 """
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -24,13 +24,25 @@ from tallystick.node.core.block_time import WallClockTracker
 from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.events import BodyVerdict, CheckedBody
 from tallystick.node.core.ledger import schema
+from tallystick.node.core.mempool.attached_payments import (
+    AttachedPayment,
+    allows_attached_payments,
+    encode_attached_messages,
+)
 from tallystick.node.core.mempool.batch_forwarder import FLUSH_BODIES
 from tallystick.node.core.mempool.durable_batches import Batches, encode_bodies
 from tallystick.node.core.mempool.peer_quota import PeerRateLimiter
 from tallystick.node.core.mempool.pending_upgrades import allowed_recipients
-from tallystick.node.core.mempool.pool import Mempool
+from tallystick.node.core.mempool.pool import BANK_NOT_LOOKED_UP, Mempool, PendingTransaction
 from tallystick.node.core.mempool.tx_origins import FromMember, PendingVerifications
-from tallystick.node.core.messages import BODY_MESSAGE, BodiesRequest, BodiesResponse, Forward, Held
+from tallystick.node.core.messages import (
+    BODY_MESSAGE,
+    AttachedPayments,
+    BodiesRequest,
+    BodiesResponse,
+    Forward,
+    Held,
+)
 
 RESPONSE_CHARGE_BYTES_MIN: Final = 16 * 1024
 """The minimum size charged for a response, which allows 1,000 requests per second. An honest
@@ -53,15 +65,18 @@ def serve_transactions(
     if not rate_limiter.is_within_limit(peer, now_ms):
         step.trace("peer-asks-too-much", peer=peer)
         return
-    entries = [pool.get(body_id) for body_id in dict.fromkeys(ids)]
-    bodies = [
-        pending.body.raw
-        for pending in entries
-        if pending is not None and can_send_to(pending.body.transaction, peer)
-    ]
-    response = BODY_MESSAGE.encode(BodiesResponse(tuple(bodies)))
-    rate_limiter.charge(peer, len(response), now_ms)
+    bodies: list[bytes] = []
+    attached: list[AttachedPayment] = []
+    for body in pool.get_bodies(dict.fromkeys(ids)):
+        if body.body_id in pool.attached:
+            attached.append((pool.attached[body.body_id], body.raw))
+        elif can_send_to(body.transaction, peer):
+            bodies.append(body.raw)
+    responses = encode_attached_messages(attached)
     if bodies:
+        responses.append(BODY_MESSAGE.encode(BodiesResponse(tuple(bodies))))
+    rate_limiter.charge(peer, sum(map(len, responses)), now_ms)
+    for response in responses:
         step.send(Channel.BODIES, response, peer)
 
 
@@ -112,6 +127,8 @@ class PeerIntake:
             case BodiesResponse(bodies):
                 requested_bodies = tuple([raw for raw in bodies if id_of(raw) in requested_ids])
                 self._begin_check(sender, requested_bodies, (), step, sign=False)
+            case AttachedPayments(payments):
+                self._on_attached(sender, payments, requested_ids, step)
             case BodiesRequest(ids):
                 serve_transactions(self.batches.pool, self.serve_limiter, sender, ids, now_ms, step)
             case Held(digest, signature):
@@ -141,7 +158,9 @@ class PeerIntake:
         if not transaction_types <= self.batches.pool.supported_types:
             admissible_bodies = [body for body in timely_bodies if self._can_admit(body)]
         new_bodies = self.batches.filter_orderable(admissible_bodies)
-        if new_bodies:
+        if origin.attestations is not None:
+            self._add_attached(origin.sender, new_bodies, origin.attestations, step)
+        elif new_bodies:
             digest = batch_digest([body.body_id for body in new_bodies])
             rows = step.pairs if origin.needs_ack else step.later
             rows[schema.BATCH + digest] = encode_bodies([body.raw for body in new_bodies])
@@ -159,6 +178,21 @@ class PeerIntake:
             held_ids = known_ids.union([body.body_id for body in admissible_bodies])
             if held_ids.issuperset(origin.forwarded_ids):
                 self._send_acknowledgement(origin.sender, origin.forwarded_ids, step)
+
+    def _add_attached(
+        self,
+        sender: NodeId,
+        bodies: list[CheckedBody],
+        attestations: Mapping[BodyId, BodyId],
+        step: Step,
+    ) -> None:
+        arrivals = [
+            PendingTransaction(body, BANK_NOT_LOOKED_UP, sender, b"")
+            for body in bodies
+            if type(body.transaction) in self.batches.pool.supported_types
+        ]
+        if arrivals:
+            self.batches.add_attached(arrivals, attestations, step)
 
     def _can_admit(self, body: CheckedBody) -> bool:
         """Return whether a transaction of this type may enter the mempool.
@@ -199,10 +233,31 @@ class PeerIntake:
     def _on_forward(
         self, sender: NodeId, bodies: tuple[bytes, ...], sign: bool, step: Step
     ) -> None:
-        capacity = self.batches.pool.remaining_capacity(sender) - self._forwarded_by.get(sender, 0)
-        if len(bodies) > capacity:
+        if len(bodies) > self._remaining_capacity(sender):
             return step.trace("peer-over-its-bound", sender=sender)
-        return self._begin_check(sender, bodies, body_ids(bodies), step, sign)
+        ids = body_ids(bodies)
+        self.batches.detach(ids)
+        return self._begin_check(sender, bodies, ids, step, sign)
+
+    def _on_attached(
+        self,
+        sender: NodeId,
+        payments: Sequence[AttachedPayment],
+        requested_ids: Container[BodyId],
+        step: Step,
+    ) -> None:
+        # At an earlier level, this node could be made to serve them to a release that bans it.
+        if not allows_attached_payments(self.batches.ledger):
+            return
+        if len(payments) > self._remaining_capacity(sender):
+            payments = [payment for payment in payments if id_of(payment[1]) in requested_ids]
+        bodies = tuple([raw for _, raw in payments])
+        ids = body_ids(bodies)
+        attestations = {key: value for key, (value, _) in zip(ids, payments, strict=True)}
+        self._begin_check(sender, bodies, ids, step, False, attestations)
+
+    def _remaining_capacity(self, sender: NodeId) -> int:
+        return self.batches.pool.remaining_capacity(sender) - self._forwarded_by.get(sender, 0)
 
     def _begin_check(
         self,
@@ -211,6 +266,7 @@ class PeerIntake:
         forwarded_ids: tuple[BodyId, ...],
         step: Step,
         sign: bool,
+        attestations: Mapping[BodyId, BodyId] | None = None,
     ) -> None:
         """Request verification of the transactions that are neither pending nor already being
         verified.
@@ -222,7 +278,7 @@ class PeerIntake:
         for body_id in known_ids:
             del new_bodies[body_id]
         if new_bodies:
-            origin = FromMember(sender, forwarded_ids, tuple(new_bodies), sign)
+            origin = FromMember(sender, forwarded_ids, tuple(new_bodies), sign, attestations)
             self._checking.update(new_bodies)
             if forwarded_ids:
                 self._forwarded_by[sender] = self._forwarded_by.get(sender, 0) + len(new_bodies)
@@ -251,6 +307,7 @@ class PeerIntake:
         All of the transactions are in our mempool or ledger, so they are durable once this step's
         writes are.
         """
+        self.batches.detach(ids)  # one may have arrived as attached during the verification
         self.batches.flush(0, step, force=True)
         digest = batch_digest(ids)
         acknowledgement = Held(digest, self.batches.acknowledgements.sign_acknowledgement(digest))

@@ -95,6 +95,8 @@ class Mempool:
     """
     proposed: set[BodyId] = field(default_factory=set)
     """The transactions in `deferred` that are in a proposal on the current chain."""
+    attached: dict[BodyId, BodyId] = field(default_factory=dict)
+    """The attestation of each attached payment (see `attached_payments`), in order of arrival."""
     arrival_count: int = 0
     """Total number of transactions received. The leader uses it to measure load."""
     _transactions: dict[BodyId, PendingTransaction] = field(default_factory=dict)
@@ -159,7 +161,8 @@ class Mempool:
         """Number of transactions that can be ordered now, whether or not they have been
         proposed.
         """
-        return len(self._transactions) - len(self._too_early) - len(self.deferred)
+        excluded_count = len(self._too_early) + len(self.deferred) + len(self.attached)
+        return len(self._transactions) - excluded_count
 
     @property
     def pending_upgrades(self) -> list[PendingTransaction]:
@@ -253,6 +256,27 @@ class Mempool:
         ]:
             del self.deferred[body_id]
             self._requeue_as_new(body_id)
+
+    def attach(self, attestations: Mapping[BodyId, BodyId]) -> None:
+        """Take newly added payments out of the queues, and attach each to its attestation."""
+        self.mark_proposed(attestations)
+        self.attached.update(attestations)
+
+    def detach(self, body_ids: Iterable[BodyId], latest_deadline_ms: int) -> None:
+        """Make attached payments ordinary ones that have just arrived. See `add` for the limit."""
+        for body_id in body_ids:
+            del self.attached[body_id]
+            self._too_early[body_id] = self._transactions[body_id]
+        self.promote_eligible(latest_deadline_ms)
+
+    def select_attached(self, bodies: Sequence[CheckedBody]) -> list[CheckedBody]:
+        """Return the payments that are attached to a new block's transactions. There are none if
+        the block has left out another transaction, so they never take a bank's turn.
+        """
+        if self._proposable or not self.attached:
+            return []
+        ids = {body.body_id for body in bodies}
+        return self.get_bodies(key for key, value in self.attached.items() if value in ids)
 
     def bank(self, pending: PendingTransaction) -> int:
         """Return the bank under which a pending transaction is queued, looking it up if
@@ -432,10 +456,10 @@ class Mempool:
     @property
     def _excluded_ids(self) -> Container[BodyId]:
         """The pending transactions that are excluded from normal block building, because their
-        deadlines are too far in the future, or because they perform or depend on a protocol
-        upgrade.
+        deadlines are too far in the future, because they perform or depend on a protocol upgrade,
+        or because they are attached.
         """
-        return self._too_early.keys() | self.deferred.keys() if self.deferred else self._too_early
+        return {*self._too_early, *self.deferred, *self.attached}
 
     def requeue_proposed(self) -> None:
         """Make all orderable transactions available for proposal again, after proposals were
@@ -482,6 +506,9 @@ class Mempool:
             self.proposed.difference_update(body_ids)
             for body_id in self.deferred.keys() & body_ids:
                 del self.deferred[body_id]
+        if self.attached:
+            for body_id in pending_ids:
+                self.attached.pop(body_id, None)
         if keys_are_unique:
             self._keys.difference_update([pending.body.key for pending in removed])
         else:

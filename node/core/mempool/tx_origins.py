@@ -2,6 +2,7 @@
 to it.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
@@ -15,6 +16,8 @@ class FromClient:
     positions: tuple[tuple[int, int], ...]
     """For each transaction, the token of its submission and its position in that submission."""
     participant: ParticipantId | None
+    attestations: Mapping[tuple[int, int], BodyId] = field(default_factory=dict)
+    """The attestation of each attached payment, by position."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +33,8 @@ class FromMember:
     """The transactions that are being verified."""
     needs_ack: bool
     """True if the sender asked us to sign that we store the batch."""
+    attestations: Mapping[BodyId, BodyId] | None = None
+    """The attestation of each transaction, if these are attached payments."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +42,8 @@ class FromDisk:
     """A batch that was restored from disk after a restart."""
 
     batch: bytes
+    attestations: Mapping[BodyId, BodyId] = field(default_factory=dict)
+    """The attestation of each transaction, if these are attached payments."""
 
 
 Origin: TypeAlias = FromClient | FromMember | FromDisk

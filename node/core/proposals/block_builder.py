@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from tallystick.consensus import engine_api
 from tallystick.contracts import get_valid_deadline_range, id_reuse_cutoff_ms
+from tallystick.contracts.execution_cost import work_of
 from tallystick.network.wire.errors import InvariantError
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.block_time import WallClockTracker, choose_block_timestamp
@@ -50,16 +51,35 @@ class BlockBuilder:
             selected = self.pool.select_for_block(
                 parameters.block_transactions_max, parameters.block_work_max
             )
-        bodies = self._filter_orderable(selected, ledger.layered_state(parent), time_ms)
+        state = ledger.layered_state(parent)
+        bodies = self._filter_orderable(selected, state, time_ms)
+        queued_count = len(bodies)
+        if attached := self.pool.select_attached(bodies):
+            self._append_payments(bodies, self._filter_orderable(attached, state, time_ms))
         try:
             layer = ledger.execute(parent, time_ms, self.node_id, bodies)
         except InvariantError as error:
             step.trace("poison-block", height=request.height, error=str(error))
             return None
-        left_out = bodies[len(layer.bodies) :]
+        left_out = bodies[len(layer.bodies) : queued_count]
         self.pool.requeue_left_out(layer.bodies, left_out)
         block = encode_block(layer.to_block_data())
         return engine_api.BlockMade(parent, block, len(selected) - len(left_out))
+
+    def _append_payments(self, bodies: list[CheckedBody], payments: list[CheckedBody]) -> None:
+        """Append as many attached payments as the block's limits allow. They come last, so a block
+        that runs out of budget cannot keep a payment and lose its attestation.
+        """
+        parameters = self.ledger.genesis.parameters
+        digests = {body.digest for body in bodies}
+        cost = sum(work_of(body.transaction) for body in bodies)
+        for payment in payments:
+            cost += work_of(payment.transaction)
+            if len(bodies) >= parameters.block_transactions_max or cost > parameters.block_work_max:
+                return
+            if payment.digest not in digests:
+                digests.add(payment.digest)
+                bodies.append(payment)
 
     def _filter_orderable(
         self, bodies: list[CheckedBody], state: LayeredState, time_ms: int

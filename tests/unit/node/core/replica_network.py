@@ -271,11 +271,12 @@ class ReplicaNetwork:
         *transactions: bytes,
         wait: Wait = Wait.FINAL,
         participant: int | None = None,
+        attached_count: int = 0,
     ) -> int:
         """Submit transactions to `node` and return the submission's token."""
         self._count += 1
         bank = None if participant is None else ParticipantId(participant)
-        self.deliver_event(node, Submit(self._count, transactions, wait, bank))
+        self.deliver_event(node, Submit(self._count, transactions, wait, bank, attached_count))
         return self._count
 
     def submit_one(self, node: int, raw: bytes, wait: Wait = Wait.FINAL) -> Answer:

@@ -41,6 +41,9 @@ class CensoringMempool:
                 self.pool.mark_proposed([pending.body.body_id for pending in queue])
         return self.pool.select_for_block(count, work)
 
+    def select_attached(self, bodies) -> list[CheckedBody]:
+        return self.pool.select_attached(bodies)
+
     def requeue_left_out(self, included, left_out) -> None:
         self.pool.requeue_left_out(included, left_out)
 
