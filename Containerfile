@@ -1,4 +1,4 @@
-# One image for every Tallystick process. See docs/operations/containers.md.
+# One image for every Tallystick process. See docs/operations/install.md.
 ARG BASE=debian:bookworm-slim
 
 FROM ${BASE} AS system

@@ -7,8 +7,8 @@ from enum import StrEnum
 from typing import Final
 
 MANUAL: Final = "docs/operating/alarms.md"
-"""Repository path of the runbook, which has a section for each alert. Deployed alert rules contain
-this path, so the page must not move. A bank may host a copy elsewhere.
+"""Repository path of the page that links each alert to its runbook. Deployed alert rules contain
+this path, so the page must not move. A bank may host the runbooks elsewhere.
 """
 
 
@@ -42,7 +42,7 @@ class AlertRule:
     """A Prometheus alerting rule. Its texts may contain templates such as `{{ $labels.node }}`."""
 
     name: str
-    """The alert name, which is also its heading in docs/operating/alarms.md."""
+    """The alert name, which is also its heading in docs/operations/alarms.md."""
     severity: Severity
     expression: str
     """A PromQL expression that returns one sample per problem."""

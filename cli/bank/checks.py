@@ -311,7 +311,7 @@ class BankChecks:
         """Report `doctor`'s problems as warnings, because the bank still works with them."""
         for finding in (diagnose_clock(), *diagnose_disk(self._folder.path)):
             if finding.severity is not Verdict.OK:
-                remedy = finding.remedy or "See docs/operations/requirements.md."
+                remedy = finding.remedy or "See docs/operations/capacity.md."
                 yield (), replace(finding, severity=Verdict.WARNING, remedy=remedy)
 
 

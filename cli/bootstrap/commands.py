@@ -389,7 +389,7 @@ def token(
         list[str],
         typer.Option(
             help="One of submit, read:own, read:all, read:accounts, read:blocks, read:metrics, "
-            "operate, gateway, compliance. Can be repeated."
+            "operate, gateway, compliance, outbox. Can be repeated."
         ),
     ],
     participant: Annotated[

@@ -26,7 +26,7 @@ FREE_BYTES_RECOMMENDED: Final = 20_000_000_000
 """Recommended free space in bytes. Each payment takes several hundred bytes until it is pruned."""
 FREE_BYTES_MIN: Final = 5_000_000_000
 """Minimum free space in bytes, which is also the alert threshold
-(docs/operations/requirements.md).
+(docs/operations/capacity.md#requirements).
 """
 WRITE_COUNT: Final = 32
 WRITE_BYTES: Final = 4_096

@@ -415,7 +415,7 @@ class WhyStalledResponse(_Model):
     sentence: str
     phase: str
     """What the node is waiting for, such as a proposal, prepare votes, commit votes, view-change
-    messages or a new view (docs/operations/run-a-node.md).
+    messages or a new view (docs/operations/troubleshooting.md).
     """
     awaited: list[AwaitedMember]
     needed: int

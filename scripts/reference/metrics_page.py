@@ -53,7 +53,7 @@ SECTIONS: Final = (
 INTRODUCTION: Final = """\
 Every Tallystick server exports Prometheus metrics at `/metrics`. This page lists the metrics of
 each server. [Monitoring](../operations/monitoring.md) explains how to collect them, and the
-[alert runbooks](../operating/alarms.md) explain the alerts that use them.
+[alert runbooks](../operations/alarms.md) explain the alerts that use them.
 
 A histogram is exported as three series, with the suffixes `_bucket`, `_count` and `_sum`. A metric
 of an optional feature appears only if that feature is configured."""

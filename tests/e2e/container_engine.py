@@ -134,7 +134,7 @@ def open_engine(scratch: Path) -> Iterator[Engine]:
 
 def build_hsm_image(engine: Engine) -> None:
     """Build the manual's example of a derived image."""
-    page, context = ROOT / "docs/operations/containers.md", engine.folder / "hsm-context"
+    page, context = ROOT / "docs/operations/install.md", engine.folder / "hsm-context"
     (instructions,) = re.findall(r"(?s)```dockerfile\n(.*?)```", page.read_text())
     context.mkdir(exist_ok=True)
     (context / "Containerfile").write_text(instructions)

@@ -11,12 +11,13 @@ from tallystick.testing import running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_documented_command
 
-PAGE = Path(__file__).parents[2] / "docs/operations/books-backup.md"
+PAGE = Path(__file__).parents[2] / "docs/operations/backup-and-recovery.md"
 IBAN, CONFIG = "DE89370400440532013000", "--config books/books.toml"
 
 
 def test_erasure_survives_restore_of_earlier_backup(tmp_path, monkeypatch):
-    backup, restore, repair = re.findall(r"^tallystick .*", PAGE.read_text(), re.MULTILINE)
+    commands = re.findall(r"(?m)^tallystick (?:books|personal-data) .*", PAGE.read_text())
+    backup, restore, repair = commands
     with running_network(tmp_path / "net", members=1) as net:
         monkeypatch.chdir(net.folder)
         config = net.folder / "books" / "books.toml"

@@ -1,5 +1,5 @@
 """Separate parties found a confidential network, or convert an existing one, with the commands of
-docs/operations/confidential-networks.md. The nodes and books run in this process.
+docs/operations/found-a-network.md. The nodes and books run in this process.
 """
 
 import json

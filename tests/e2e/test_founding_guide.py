@@ -1,6 +1,8 @@
-"""The founding guide's commands work as written, with each party on a machine of its own.
+"""The commands for founding and joining a network work as written, with each party on a machine
+of its own.
 
-Each `sh` block of the guide starts with a comment that names the parties who run it.
+Each `sh` block of the two guides' numbered steps starts with a comment that names the parties who
+run it.
 """
 
 import json
@@ -17,7 +19,14 @@ from tests.e2e.party_machines import Machine, create_machines, find_unavailable_
 
 pytestmark = pytest.mark.timeout(1_200)
 
-GUIDE = Path(__file__).resolve().parents[2] / "docs/operations/found-a-network.md"
+PAGES = Path(__file__).resolve().parents[2] / "docs/operations"
+GUIDE = "".join(
+    (PAGES / page).read_text("utf-8").partition(first_variant)[0]
+    for page, first_variant in (
+        ("found-a-network.md", "\n## Confidential networks\n"),
+        ("join-a-network.md", "\n## Other ways to join\n"),
+    )
+)
 VALIDATORS = ("bank-a", "bank-b", "bank-c", "bank-d")
 FOUNDERS = (*VALIDATORS, "central-bank", "regulator")
 NEW_BANK = "bank-e"
@@ -30,7 +39,7 @@ Machines = dict[str, Machine]
 
 def read_steps() -> Iterator[tuple[tuple[str, ...], str]]:
     """Yield the parties and the script of each step."""
-    for script in re.findall(r"(?s)```sh\n(.*?)```", GUIDE.read_text("utf-8")):
+    for script in re.findall(r"(?s)```sh\n(.*?)```", GUIDE):
         heading = re.match(r"# On (.+)\n", script)
         assert heading, f"the block does not say who runs it:\n{script}"
         yield GROUPS.get(heading[1]) or tuple(heading[1].split(" and ")), script

@@ -16,6 +16,7 @@ import docs
 import tallystick
 from reference.docstrings import to_markdown
 from reference.formatting import render_table, wrap
+from tallystick.cli.alerts.prometheus_config import ALERTS
 from tests.unit.public_api.glossary import read_renames
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -126,6 +127,10 @@ def test_site_builds_without_external_resources(tmp_path: Path) -> None:
     assert code == 0, output
     assert "idempotency" in (tmp_path / "search/search_index.json").read_text("utf-8")
     assert (tmp_path / "repository/GLOSSARY.html").is_file()
+    released_page = (tmp_path / "operating/alarms.html").read_text("utf-8")
+    for alert in ALERTS:
+        link = f'<a href="../operations/alarms.html#{alert.anchor}">'
+        assert f'id="{alert.anchor}">{link}' in released_page
     for page in tmp_path.rglob("*.html"):
         html = page.read_text("utf-8")
         assert not re.search(r'<(script|link|img)[^>]*(src|href)="(https?:)?//', html), page

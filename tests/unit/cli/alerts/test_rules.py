@@ -20,6 +20,7 @@ from tallystick.cli.alerts.prometheus_config import (
 from tallystick.cli.alerts.yaml_writer import to_yaml
 
 ROOT = Path(__file__).resolve().parents[4]
+RUNBOOKS = ROOT / "docs/operations/alarms.md"
 NEEDS_PROMTOOL = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="promtool is not installed: apt-get install prometheus"
 )
@@ -170,7 +171,7 @@ def test_every_alert_has_unique_name_and_trigger() -> None:
 
 
 def test_alerts_and_manual_sections_match() -> None:
-    text = (ROOT / MANUAL).read_text()
+    text = RUNBOOKS.read_text()
     sections = {
         heading.lower()
         for heading in re.findall(r"^### (\w+)$|^## (Expires)$", text, re.MULTILINE)
@@ -180,8 +181,17 @@ def test_alerts_and_manual_sections_match() -> None:
     assert {alert.anchor for alert in ALERTS} == sections
 
 
+def test_path_in_released_rules_links_each_anchor_to_its_runbook() -> None:
+    assert MANUAL == "docs/operating/alarms.md"
+    heading = r"(?m)^### \[(\w+)\]\(\.\./operations/alarms\.md#(\w+)\)$"
+    links = re.findall(heading, (ROOT / MANUAL).read_text())
+    assert {(name.lower(), target) for name, target in links} == {
+        (alert.anchor, alert.anchor) for alert in ALERTS
+    }
+
+
 def test_manual_states_severity_of_each_alert() -> None:
-    text = (ROOT / MANUAL).read_text()
+    text = RUNBOOKS.read_text()
     for alert in ALERTS:
         if not alert.section:
             section = text.split(f"### {alert.name}\n")[1]
