@@ -35,8 +35,7 @@ DESCRIBED_ELSEWHERE: Final = {"RejectReason": "[Reason codes](reason-codes.md) l
 
 INTRODUCTION: Final = """\
 This page lists every public name of the Python SDK. For worked examples, see
-[Send payments](../guides/send-payments.md), [Accept payments](../guides/accept-payments.md) and
-[Test your app](../guides/test-your-app.md).
+[Send payments](../guides/send-payments.md) and [Accept payments](../guides/accept-payments.md).
 
 ## What is public
 

@@ -125,7 +125,7 @@ async def get_funds(wallet: Wallet, asset: str = "USD") -> tuple[str, str]:
 async def test_marketplace_example_captures_partially_and_pays_out(
     net: RunningNetwork,
 ) -> None:
-    guide = load_guide_example("authorize-and-split.md", "market.py")
+    guide = load_guide_example("accept-payments.md", "market.py")
     alice, shop = Customer.new(net, "bank-a", "200.00"), Customer.new(net, "bank-b")
     seller, fees = Customer.new(net, "bank-a"), net.account("bank-b").hex()
     async with (
@@ -177,7 +177,7 @@ async def test_marketplace_example_captures_partially_and_pays_out(
         net.fund(shop.account, "200.00")
         with pytest.raises(RefundTooLarge, match=r"only 95\.00 USD"):
             await market.refund(paid, "95.01")
-        returns = load_guide_example("authorize-and-split.md", "returns.py")
+        returns = load_guide_example("accept-payments.md", "returns.py")
         assert (await returns["refund_customer"](market, request_text)).amount == 95
         assert (await market.refund(paid)).settled_before
         assert (await returns["return_payout"](seller_wallet, share.place)).amount == Decimal(
@@ -251,7 +251,7 @@ async def test_split_request_pays_all_shares_and_refunds_per_leg(
         shop.open_wallet() as market,
         seller.open_wallet() as seller_wallet,
     ):
-        check_out = load_guide_example("authorize-and-split.md", "split_order.py")["check_out"]
+        check_out = load_guide_example("accept-payments.md", "split_order.py")["check_out"]
         request = PaymentRequest.read(check_out(market, shop.issue_badge(), seller.account.hex()))
 
         shares = tuple(

@@ -1,5 +1,5 @@
-"""Runs docs/guides/payees.md on a real network. A clerk pays by name, and only confirmed payees are
-paid.
+"""Runs the payee directory examples of docs/guides/payment-files.md on a real network. A clerk pays
+by name, and only confirmed payees are paid.
 """
 
 import json
@@ -15,7 +15,7 @@ from tallystick.cli.pay.payment_file import payee_lookup
 from tallystick.testing import RunningNetwork, running_network
 from tests.unit.wallet.cli_harness import make_wallet_app
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/guides/payees.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/guides/payment-files.md"
 CODE_BLOCK = re.compile(r"^```(csv|console) ?(\S*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
@@ -53,7 +53,8 @@ def test_guide_commands_print_documented_output(net: RunningNetwork, folder: Pat
         "BAKERY": net.account("central-bank").hex(),
     }
     command_count = 0
-    for kind, name, text in CODE_BLOCK.findall(PAGE.read_text("utf-8")):
+    section = PAGE.read_text("utf-8").partition("\n## Payee directory\n")[2]
+    for kind, name, text in CODE_BLOCK.findall(section):
         if kind == "csv":
             for token, value in placeholders.items():
                 text = text.replace(token, value)

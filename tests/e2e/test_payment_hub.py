@@ -37,7 +37,9 @@ from tests.e2e.gateway import (
     run_gateway,
 )
 
-PAGE = (Path(__file__).parents[2] / "docs/guides/iso20022-gateway.md").read_text()
+DOCS = Path(__file__).parents[2] / "docs"
+PAGE = (DOCS / "guides/iso20022-gateway.md").read_text()
+REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 
 @pytest.fixture(scope="module")
@@ -195,10 +197,10 @@ def run_cli(line: str) -> str:
 
 
 def test_guide_commands_settle_payments_between_gateways(net, monkeypatch):
-    """Bank B has followed the same guide. Each gateway runs as a separate process."""
+    """Both banks exchange descriptors as in the reference. Each gateway runs as its own process."""
     monkeypatch.chdir(net.folder.parent)
     port = free_base_port(2)
-    settings = re.search(r"```toml\n(.*?)```", PAGE, re.DOTALL)[1]
+    settings = re.search(r"```toml\n(.*?)```", PAGE, re.DOTALL)[1].replace("hand_over = false", "")
     Path("iso.toml").write_text(f'{settings}listen = "127.0.0.1:{port}"\n')
     peer_gateway = LocalGateway(LocalNetwork(net.folder), "bank-b", port=port + 1)
     peer_gateway.create_config()
@@ -206,7 +208,8 @@ def test_guide_commands_settle_payments_between_gateways(net, monkeypatch):
     banks = re.search(r"```csv\n(.*?)```", PAGE, re.DOTALL)[1]
     Path("banks.csv").write_text(re.sub("[0-9a-f]+…", net.account("bank-b").hex(), banks))
     *setup_commands, start_command = re.findall(r"^tallystick .*", PAGE, re.MULTILINE)
-    for line in setup_commands:
+    descriptor_commands = re.findall(r"^tallystick iso .*", REFERENCE, re.MULTILINE)
+    for line in setup_commands + descriptor_commands:
         run_cli(line.replace("iso.bank-a.example:7691", f"127.0.0.1:{port}"))
     peer_config = f"--config {peer_gateway.config}"
     run_cli(f"tallystick iso trust hub-card.json {peer_config}")
@@ -227,6 +230,11 @@ def test_guide_commands_settle_payments_between_gateways(net, monkeypatch):
                 assert time.monotonic() < deadline
                 CliRunner().invoke(app, shlex.split(send_command)[1:])
                 time.sleep(0.1)
+            assert "<TxSts>ACSC</TxSts>" in run_cli(send_command)
+            net.fund(net.account("bank-a"), "1250.75", "USD")
+            Path("payment.xml").write_text(re.search(r"```xml\n(.*?)```", PAGE, re.DOTALL)[1])
+            while CliRunner().invoke(app, shlex.split(send_command)[1:]).exit_code == 3:
+                assert time.monotonic() < deadline
             assert "<TxSts>ACSC</TxSts>" in run_cli(send_command)
         finally:
             gateway.terminate()

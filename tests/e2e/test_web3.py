@@ -50,10 +50,10 @@ EXAMPLE = re.compile(r"<!-- web3: .*? -->\n```python\n(.*?)```", re.DOTALL)
 def test_manual_example_runs_as_written(
     page: str, network: RunningNetwork, bank: Web3, tmp_path: Path
 ) -> None:
-    """The test network takes the place of the one that `./scripts/demo --keep` leaves behind."""
+    """The test network takes the place of the one that `tallystick network up` creates."""
     examples = EXAMPLE.findall((ROOT / page).read_text("utf-8"))
     (example,) = examples
-    (tmp_path / "tallystick-demo").symlink_to(network.folder)
+    (tmp_path / "my-network").symlink_to(network.folder)
     script = tmp_path / "example.py"
     script.write_text(example)
     result = subprocess.run(

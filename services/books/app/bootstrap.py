@@ -13,7 +13,7 @@ NAME: Final = "books"
 
 _CONFIG_TEMPLATE = """\
 # Configuration of the books service. Paths are relative to this file.
-# See docs/guides/history-and-statements.md for all settings.
+# See docs/reference/settings.md for all settings.
 name = "{name}"
 network = "{network}"
 token = "{token}"               # used to read from the nodes; needs scope {scope}

@@ -10,7 +10,7 @@ import pytest
 from tallystick import testing
 from tests.unit.wallet.documented_programs import BLOCK, ROOT
 
-GUIDES = ("accept-payments.md", "send-payments.md", "test-your-app.md")
+GUIDES = ("accept-payments.md", "send-payments.md")
 
 
 def test_guide_examples_pass_their_tests(tmp_path: Path) -> None:
@@ -20,6 +20,7 @@ def test_guide_examples_pass_their_tests(tmp_path: Path) -> None:
     for name, code in files.items():
         (tmp_path / name).write_text(code, "utf-8")
     (tmp_path / "test_receipt.py").write_text(RECEIPT_TEST, "utf-8")
+    (tmp_path / "test_order.py").write_text(ORDER_TEST, "utf-8")
     (tmp_path / "test_till.py").write_text(TILL_TEST, "utf-8")
     (tmp_path / "test_shop_again.py").write_text(SHOP_TEST, "utf-8")
     (tmp_path / "test_workers.py").write_text(WORKERS_TEST, "utf-8")
@@ -48,7 +49,7 @@ def test_guide_examples_pass_their_tests(tmp_path: Path) -> None:
         check=False,
     )
     assert len(files["shop.py"].splitlines()) < 100
-    assert "6 passed" in process.stdout, process.stdout + process.stderr
+    assert "7 passed" in process.stdout, process.stdout + process.stderr
 
 
 RECEIPT_TEST = """
@@ -64,6 +65,57 @@ def test_a_receipt_in_a_file(tallystick_network, tmp_path):
         file.write_bytes(receipt_to_bytes(payer.pay(shop, "12.50", "USD", id="order-1001").receipt))
     assert check(file, network.genesis_file, shop) == "paid"
     assert check(file, network.genesis_file, other).startswith("not paid: expected")
+"""
+
+
+ORDER_TEST = """
+import asyncio
+import re
+from pathlib import Path
+
+from aiohttp import ClientSession
+from open_shop import open_shop
+from shop import Shop
+
+from tallystick import Wallet
+from tallystick.testing import RunningNetwork, free_base_port
+
+
+def test_an_order_is_paid_once_and_refunded_once(
+    tallystick_latest_network: RunningNetwork, tmp_path: Path
+) -> None:
+    tallystick_latest_network.start_books()
+    asyncio.run(buy(tallystick_latest_network, tmp_path))
+
+
+async def buy(network: RunningNetwork, home: Path) -> None:
+    account, key = await open_shop(network.folder, home, "a long password")
+    network.fund(network.account("bank-a"), "50.00", "USD")
+    shop_address = f"http://127.0.0.1:{(port := free_base_port(1))}"
+    async with (
+        Wallet.connect(network.folder, key, account, (home / "shop.jwt").read_text()) as wallet,
+        network.wallet("bank-a") as customer,
+        ClientSession(shop_address) as browser,
+    ):
+        serving = asyncio.create_task((shop := Shop(wallet, home)).serve(port))
+        while not serving.done():
+            try:
+                page = await browser.post("/buy/tea")
+                break
+            except OSError:  # not up yet
+                await asyncio.sleep(0.1)
+        link = re.findall('href="([^"]+)"', await page.text())[0]
+        for paid_before in (False, True):
+            outcome = await customer.pay_request(link)
+            assert outcome.paid and outcome.settled_before is paid_before
+        while not shop.sql("SELECT key FROM parcels"):
+            await asyncio.sleep(0.1)
+        assert "is paid" in await (await browser.get(page.url.path)).text()
+        for _ in range(2):
+            page = await browser.post(f"{page.url.path.removesuffix('/return')}/return")
+            assert "is refunded" in await page.text()
+        assert str((await wallet.balance()).amounts["USD"]) == "0.00"
+        serving.cancel()
 """
 
 

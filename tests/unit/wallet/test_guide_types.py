@@ -11,11 +11,9 @@ ROOT = Path(__file__).resolve().parents[3]
 PAGES = (
     "quickstart.md",
     "guides/accept-payments.md",
-    "guides/authorize-and-split.md",
     "guides/delivery-versus-payment.md",
     "guides/manage-liquidity.md",
     "guides/send-payments.md",
-    "guides/test-your-app.md",
 )
 
 

@@ -45,7 +45,9 @@ def reject_large_amounts_once(node: FakeNode, transactions: list[bytes]) -> Any:
 def test_guide_examples_run_as_written(wallet_cli: CliHarness) -> None:
     commands = 0
     wallet_cli.node.manner = reject_large_amounts_once
-    for kind, name, text in BLOCK.findall(PAGE.read_text("utf-8")):
+    # tests/e2e/test_payees.py runs the rest of the page, which needs a books service.
+    page = PAGE.read_text("utf-8").partition("\n## Payee directory\n")[0]
+    for kind, name, text in BLOCK.findall(page):
         if kind == "csv":
             (wallet_cli.folder / name).write_text(text, "utf-8")
             continue

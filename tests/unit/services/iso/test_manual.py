@@ -13,7 +13,9 @@ from tallystick import __main__ as command
 from tallystick.server.config import ConfigError
 from tallystick.services.iso.config import IsoConfig, load_config
 
-PAGE = (Path(__file__).parents[4] / "docs/guides/iso20022-gateway.md").read_text()
+DOCS = Path(__file__).parents[4] / "docs"
+PAGE = (DOCS / "guides/iso20022-gateway.md").read_text()
+REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 
 def find_code_block(kind: str) -> str:
@@ -23,8 +25,10 @@ def find_code_block(kind: str) -> str:
 def test_example_config_loads(tmp_path):
     (tmp_path / "iso.toml").write_text(find_code_block("toml"))
     config = load_config(tmp_path / "iso.toml")
-    assert (config.bic, config.hand_over) == ("BANKDEFF", True)
+    assert (config.bic, config.hand_over) == ("BANKDEFF", False)
     assert config.folder == tmp_path / "messages"
+    (tmp_path / "iso.toml").write_text(find_code_block("toml").replace("hand_over = false", ""))
+    assert load_config(tmp_path / "iso.toml").hand_over
 
 
 def test_grouping_days_are_dates_in_order(tmp_path):
@@ -42,22 +46,20 @@ def test_grouping_days_are_dates_in_order(tmp_path):
             load(invalid, "2027-01-04")
 
 
-def test_settings_table_matches_config_fields():
-    table = PAGE.partition("## Settings")[2].partition("## Monitoring")[0]
-    listed = {
-        name
-        for row in re.findall(r"^\| (`.*?`) \|", table, re.MULTILINE)
-        for name in re.findall(r"`(\w+)`", row)
-    }
-    mentioned = set(re.findall(r"`(\w+)`", table))
+def test_documented_settings_match_config_fields():
+    settings = (DOCS / "reference/settings.md").read_text()
+    section = settings.partition("## `iso.toml`")[2].partition("\n## ")[0]
+    table, _, subtables = section.partition("\n### ")
+    listed = re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)
+    listed += re.findall(r"`\[\[(\w+)\]\]`", subtables)
     config_fields = {field.name for field in fields(IsoConfig)}
-    assert listed <= config_fields
-    assert config_fields <= mentioned
+    assert set(listed) == config_fields
+    assert set(re.findall(r"`(\w+) = ", PAGE + REFERENCE)) <= config_fields
 
 
 def test_documented_commands_and_options_exist():
     root = get_command(command.app)
-    for line in re.findall(r"tallystick [a-z][^`\n]*", PAGE):
+    for line in re.findall(r"tallystick [a-z][^`\n]*", PAGE + REFERENCE):
         subcommand, args = root, shlex.split(line)[1:]
         while args and args[0] in getattr(subcommand, "commands", {}):
             subcommand = subcommand.commands[args.pop(0)]
