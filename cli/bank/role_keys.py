@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from tallystick.cli.bank.root_key_files import is_in_root_token
 from tallystick.cli.bank.setup_context import Change, SetupContext, write_file
 from tallystick.cli.founding.party_folder import KeySigner
 from tallystick.cli.wallet_support.wallet_factory import read_secret
@@ -125,4 +126,10 @@ def _parse_token(text: str, folder: Path) -> TokenUri:
     path, _, query = key.uri.partition("?")
     if "object=" in path:
         raise OperationalError("remove object=, because set-up names each key that it generates")
-    return TokenUri.parse(ExternalKey(f"{path};object=KEY?{query}", folder))
+    key = ExternalKey(f"{path};object=KEY?{query}", folder)
+    if is_in_root_token(key, folder):
+        raise OperationalError(
+            "party.json has a root or governor key in this token, and the services could use that "
+            "key with the token's PIN; create a token with another label for the services"
+        )
+    return TokenUri.parse(key)

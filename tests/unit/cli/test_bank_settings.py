@@ -2,6 +2,7 @@
 
 import tomllib
 from datetime import date
+from types import SimpleNamespace
 
 import pytest
 from msgspec import structs
@@ -9,9 +10,12 @@ from msgspec import structs
 from tallystick import LocalSigner
 from tallystick.cli.bank.checks import BankChecks
 from tallystick.cli.bank.instances import select_instance, write_instance_settings
+from tallystick.cli.bank.layout import BankFolder
+from tallystick.cli.bank.role_keys import RoleKeys
 from tallystick.cli.bank.services import BankService, list_services
 from tallystick.cli.bank.settings import SettingsFile, read_bank_settings
 from tallystick.cli.bank.setup_approval import SetupApproval, Step
+from tallystick.cli.founding.party_folder import PartyFolder, PartySettings
 from tallystick.cli.operator_support.settings_edits import apply_edits, merge_values
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -71,6 +75,25 @@ def test_customer_limits_are_checked_with_their_lines(tmp_path) -> None:
     line = TEXT.count("\n") + 2
     assert asset.startswith(f"bank.toml: line {line}: customer_limit.asset: 'UDS' is not an asset")
     assert customer.startswith(f"bank.toml: line {line + 2}: customer_limit.customer: the IBAN ")
+
+
+@pytest.mark.parametrize(("token", "is_refused"), [("root", True), ("gov", True), ("other", False)])
+def test_hsm_token_with_a_root_key_is_refused(tmp_path, monkeypatch, token, is_refused) -> None:
+    root, governor = (f"pkcs11:token={name};object=k?module-path=/m.so" for name in ("root", "gov"))
+    options = PartySettings(1, "", 7600, 7601, 7602, (root,), governor, str(tmp_path), "")
+    monkeypatch.setattr(PartyFolder, "load", lambda path: PartyFolder(path, "alpha", options))
+    (tmp_path / "party.json").touch()
+    line = f'hsm = "pkcs11:token={token}?module-path=/m.so&pin-source=env:PIN"\n'
+    (tmp_path / "bank.toml").write_text(line + TEXT)
+    file = SettingsFile(tmp_path)
+
+    RoleKeys(SimpleNamespace(file=file, settings=file.settings, folder=BankFolder(tmp_path)), ())
+
+    if is_refused:
+        with pytest.raises(ConfigError, match=r"line 1: hsm: party\.json has a root or governor"):
+            file.raise_problems()
+    else:
+        file.raise_problems()
 
 
 def test_grouping_days_are_checked(tmp_path) -> None:
