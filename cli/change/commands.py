@@ -1,7 +1,7 @@
 """The `tallystick change` command, which describes and then applies a change file for limits,
 tiers, assets or roles.
 
-The file format is defined in docs/guides/change-limits.md and `wallet.core.change_file`.
+The file format is defined in docs/guides/aml-controls.md and `wallet.core.change_file`.
 `approvals` collects multiple signatures.
 """
 
@@ -44,9 +44,7 @@ from tallystick.wallet.errors import BadFile, Denied, WalletError
 def change(
     file: Annotated[
         Path,
-        typer.Argument(
-            help="Change file, in the format described in docs/guides/change-limits.md."
-        ),
+        typer.Argument(help="Change file, in the format described in docs/guides/aml-controls.md."),
     ],
     dry_run: Annotated[
         bool,

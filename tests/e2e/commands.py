@@ -1,7 +1,9 @@
 """Runs `tallystick` commands and checks their exit codes."""
 
+import json
 import re
 import shlex
+import shutil
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -32,6 +34,13 @@ def iter_documented_commands(page: str) -> Iterator[tuple[list[str], list[str]]]
         for step in block.split("$ tallystick ")[1:]:
             command, *expected_lines = step.strip().split("\n")
             yield shlex.split(command), [line for line in expected_lines if line != "…"]
+
+
+def add_staff_profile(folder: Path, login: str, account: str, bank: str = "bank-a") -> None:
+    """Write the profile and the token for `--as LOGIN`, as `bank setup` does."""
+    (folder / "profiles").mkdir(exist_ok=True)
+    (folder / "profiles" / f"{login}.json").write_text(json.dumps({"account": account}))
+    shutil.copy(folder / "tokens" / f"{bank}.jwt", folder / "tokens" / f"{login}.jwt")
 
 
 def run_documented_command(line: str, code: int = 0) -> str:

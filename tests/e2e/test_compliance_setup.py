@@ -17,6 +17,16 @@ from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.compliance_guide import GUIDE, OFFICER, enter_bank_folder, run, run_until
 
 PASSWORD = "a long password"
+WITHOUT_BANK_FILE = {
+    "--as payees": "--as bank-b",
+    "--as carla-diaz": "--token-file anna.jwt",
+    "fraud/fraud.toml": "fraud.toml",
+}
+"""What replaces the guide's options at a bank that `compliance init` has set up."""
+PAYMENTS = [
+    ("pay $BAKERY 4.20 USD $AS_CUSTOMER", ["settled"]),
+    ("pay $SHIPPER 75.00 USD $AS_CUSTOMER", ["rejected: DECLINED."]),
+]
 
 
 @pytest.fixture(scope="module")
@@ -54,9 +64,10 @@ def create_guide_variables(net: RunningNetwork) -> dict[str, str]:
 
 
 def list_guide_commands() -> list[tuple[str, list[str]]]:
+    page = re.sub("|".join(WITHOUT_BANK_FILE), lambda option: WITHOUT_BANK_FILE[option[0]], GUIDE)
     steps = [
         step.strip().split("\n")
-        for block in re.findall(r"```console\n(.*?)```", GUIDE, re.DOTALL)
+        for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL)
         for step in block.split("$ tallystick ")[1:]
     ]
     return [(command, [line for line in lines if line != "…"]) for command, *lines in steps]
@@ -68,7 +79,7 @@ def test_setup_guide_produces_first_compliance_case(net, tmp_path, monkeypatch, 
     monkeypatch.setattr(bank_setup, "MODEL_SIZE", DatasetSize(days=8, people=100, towns=1))
     variables, payees = create_guide_variables(net), Path("payees.csv")
     payees.write_text(Template(payees.read_text()).substitute(variables))
-    (import_payees, added), (init, init_lines), *later_steps = list_guide_commands()
+    (import_payees, added), hits, check, (init, init_lines), *approvals = list_guide_commands()
     run_until(f"{import_payees} --dry-run", ["3"])
     run_until(import_payees, added)
     init = f"{Template(init).substitute(variables)} --listen 127.0.0.1:{find_free_ports(1)}"
@@ -85,7 +96,7 @@ def test_setup_guide_produces_first_compliance_case(net, tmp_path, monkeypatch, 
 
     service = ChildProcess.start("fraud", tallystick_command("fraud", "run"), tmp_path / "log")
     request.addfinalizer(service.stop)
-    for template, lines in later_steps:
+    for template, lines in (*approvals, check, *PAYMENTS, hits):
         command = Template(template).substitute(variables)
         if command.startswith(("compliance check", "hits list")):
             run_until(command, [*lines, "ok      service"] if "check" in command else lines)

@@ -21,6 +21,7 @@ from tallystick.outcomes import Expired, Interim
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import Denied, NotSent
 from tallystick.wallet.history.limit_replay import call_books
+from tests.e2e.commands import add_staff_profile
 from tests.e2e.payments import connect_new_customer, rejection_reason
 
 GUIDE = Path(__file__).resolve().parents[2] / "docs/guides/aml-controls.md"
@@ -44,7 +45,7 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
     net.start_books()
     names = {"SHOP": net.account("bank-b").hex()}
     Path("own.password").write_text("correct horse\n")
-    for name in ("CHECKING", "SAVINGS", "DESK", "BLOCKED"):
+    for name in ("CHECKING", "SAVINGS", "CARLA", "DEV", "BLOCKED"):
         key_options = f"{name}.json --password-file own.password"
         new_key = json.loads(
             run_cli(*f"keys new {key_options} --fast --json".split()).partition("\n")[2]
@@ -54,8 +55,15 @@ def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
         net.fund(names[name], "5000.00")
         Path(f"{name}.jwt").write_text(net.account_token("bank-a", names[name]))
         names[f"AS_{name}"] = f"--keystore {key_options} --account {names[name]} -t {name}.jwt"
+    for name, login in ("CARLA", "carla-diaz"), ("DEV", "dev-patel"):
+        add_staff_profile(net.folder, login, names[name])
+        names[f"AS_{name}"] = f"--as {login} --keystore {name}.json --password-file own.password"
+    for line in "holds set-reviewers $CARLA $DEV", "controls stop-debits $BLOCKED":  # `bank setup`
+        output = run_cli(*Template(line).substitute(names).split(), "--as", "bank-a")
+        assert output.startswith("exit 0"), output
     Path("order.pdf").write_bytes(b"%PDF order 17")
-    page = GUIDE.read_text("utf-8")
+    # test_limits_guide.py runs the rest of the page.
+    page = GUIDE.read_text("utf-8").partition("## Change the network's limits")[0]
     for file, text in re.findall(r"```toml (\S+)\n(.*?)```", page, re.DOTALL):
         Path(file).write_text(Template(text).substitute(names))
     for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):

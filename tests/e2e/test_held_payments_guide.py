@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from localnet.network import BOOKS, LocalNetwork
-from tests.e2e.commands import iter_documented_commands, run_cli_process
+from tests.e2e.commands import add_staff_profile, iter_documented_commands, run_cli_process
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/review-held-payments.md"
 LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours = "5000"\npeople_decide = "50000"\n'
@@ -20,7 +20,9 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
     network.raise_level()
     (network.folder / "limits.toml").write_text(LIMITS)
     run_cli_process(network, "change", "limits.toml", "--yes", *governor)
-    customers = {name: create_customer(network, name) for name in ("alice", "desk")}
+    customers = {name: create_customer(network, name) for name in ("alice", "carla", "dev")}
+    add_staff_profile(network.folder, "carla-diaz", customers["carla"][-1])
+    add_staff_profile(network.folder, "dev-patel", customers["dev"][-1])
     run_cli_process(network, "issue", customers["alice"][-1], "50000", "USD", *governor)
     shop = json.loads(run_cli_process(network, "account", "show", "--as", "bank-b", "--json"))[
         "account"
@@ -46,13 +48,15 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
     placeholders = dict(
         zip(("DIGEST", "OTHER"), [payment["digest"] for payment in payments], strict=True)
     ) | {
-        "DESK": customers["desk"][-1],
+        "CARLA": customers["carla"][-1],
+        "DEV": customers["dev"][-1],
         "CUSTOMER": customers["alice"][-1],
     }
-    for command, expected_lines in iter_documented_commands(PAGE.read_text("utf-8")):
+    *reviews, appointment = iter_documented_commands(PAGE.read_text("utf-8"))
+    for command, expected_lines in (appointment, *reviews):
         args = [placeholders.get(arg, arg) for arg in command]
-        if args[-1] == "desk":
-            args[-2:] = customers["desk"]
+        if "--keystore" in args:
+            args += ["--password-file", args[-1].replace(".json", ".password")]
         output = " ".join(run_cli_process(network, *args).split())
         missing = [line for line in expected_lines if " ".join(line.split()) not in output]
         assert not missing, output

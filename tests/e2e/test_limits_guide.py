@@ -1,4 +1,6 @@
-"""The commands in docs/guides/change-limits.md run on real nodes and print what the page shows."""
+"""The commands that change the network's limits in docs/guides/aml-controls.md run on real nodes
+and print what the page shows.
+"""
 
 import json
 import re
@@ -11,12 +13,12 @@ import pytest
 from localnet.network import BOOKS, LocalNetwork, tallystick_command
 from tests.e2e.commands import iter_documented_commands, run_cli_process
 
-PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/change-limits.md"
+PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/aml-controls.md"
 
 
 @pytest.mark.timeout(600)  # about thirty processes in sequence
 def test_documented_commands_print_documented_output(network: LocalNetwork) -> None:
-    page = PAGE.read_text("utf-8")
+    page = PAGE.read_text("utf-8").split("## Change the network's limits")[1]
     governor, bank_a = ("--as", "central-bank"), ("--as", "bank-a")
     payer, payee = (
         json.loads(run_cli_process(network, "account", "show", "--as", name, "--json"))["account"]

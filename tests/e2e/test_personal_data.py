@@ -54,6 +54,7 @@ def find_files_with_personal_data(folder: Path) -> set[str]:
 def test_guide_commands_export_and_erase_personal_data(net: RunningNetwork) -> None:
     erika = net.open_account("bank-a", LocalSigner.generate()).hex()
     page = PAGE.read_text().replace("3fc2…", erika).replace("Max Muster", "Erika Mustermann")
+    page = re.sub("--as (payees|account-opener)", "--as bank-a", page)  # no `bank setup` here
     lines = re.findall(r"^tallystick .*", page, re.MULTILINE)
     add, show, export, erase, hold, release_hold, certify = lines
     run_documented_command(add)

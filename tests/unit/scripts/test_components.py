@@ -76,7 +76,7 @@ def test_ray_is_listed_from_its_lock_file(
 
 @pytest.mark.control("PCI 6.3.2", "the software bill of materials lists vendored third-party files")
 def test_vendored_files_match_manual(wheel_sbom: dict[str, Any]) -> None:
-    manual = (components.ROOT / "docs/guides/web-interface.md").read_text("utf-8")
+    manual = (components.ROOT / "services/books/DESIGN.md").read_text("utf-8")
     listed = set()
     for component in components.iter_vendored_components():
         name = f"{component.group}/{component.name}" if component.group else component.name

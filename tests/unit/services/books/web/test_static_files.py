@@ -18,7 +18,7 @@ PINNED_HASHES = {
     "ibm-plex-sans-latin-wght-normal.woff2": "e2291e842cf5af167122a22881a740c7f2dda7716f1e8cd76680264f4a859470",
     "ibm-plex-sans-latin-ext-wght-normal.woff2": "d160e20920ae4d6556518d352d3af27a74e9b0de3d8fe17b1c1044fc75aa2f81",
 }
-"""Hashes of third-party files as published. `docs/guides/web-interface.md` lists their versions."""
+"""Hashes of third-party files as published. `services/books/DESIGN.md` lists their versions."""
 
 
 @pytest.mark.control("PCI 6.4.3", "page scripts match the hashes of their published versions")
