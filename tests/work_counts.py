@@ -19,6 +19,8 @@ from threading import Lock
 import pytest
 from sqlalchemy import event
 
+from tallystick.services.iso.delivery import atomic_folder
+
 
 class Work:
     """The counts by kind. A kind that never occurred is absent."""
@@ -67,6 +69,8 @@ def count_work(database, vault=None) -> Iterator[Work]:
             return submit(executor, job, *arguments, **options)
 
         patch.setattr(os, "fsync", count_fsync)
+        # Whether one `syncfs` replaces the fsyncs of many files depends on the machine.
+        patch.setattr(atomic_folder, "SYNCFS_FILES_MIN", float("inf"))
         patch.setattr(ThreadPoolExecutor, "submit", count_job)
         yield work
 

@@ -204,12 +204,8 @@ def _build_summary(report: Report) -> str:
 
     def build_total(tag: str, amounts: Sequence[int]) -> str:
         text = format_amount(sum(map(abs, amounts)), report.money.decimals)
-        sum_fits = len(text.replace(".", "")) <= 18
-        return parent_element(
-            tag,
-            text_element("NbOfNtries", str(len(amounts))),
-            text_element("Sum", text if sum_fits else None),
-        )
+        total = f"<Sum>{text}</Sum>" if len(text.replace(".", "")) <= 18 else ""
+        return f"<{tag}><NbOfNtries>{len(amounts)}</NbOfNtries>{total}</{tag}>"
 
     amounts_minor = [entry.moved_minor for entry in report.entries if not entry.is_pending]
     return parent_element(
@@ -225,25 +221,18 @@ def _build_entry(money: Money, entry: Entry) -> str:
     amount = _build_amount(money, entry.moved_minor)
     family = "ICDT" if entry.moved_minor < 0 else "RCDT"
     reference = text_element("AcctSvcrRef", entry.reference)
-    booked_on = None if entry.is_pending else entry.business_date or entry.booked.date()
+    status = "<Sts><Cd>PDNG</Cd></Sts>"
+    if not entry.is_pending:
+        day = date_element("Dt", entry.business_date or entry.booked.date())
+        status = f"<Sts><Cd>BOOK</Cd></Sts><BookgDt>{day}</BookgDt><ValDt>{day}</ValDt>"
+    codes = f"<Cd>{family}</Cd>{text_element('SubFmlyCd', details.family)}"
     return parent_element(
         "Ntry",
         text_element("NtryRef", entry.reference),
         amount,
-        parent_element("Sts", text_element("Cd", "PDNG" if entry.is_pending else "BOOK")),
-        parent_element("BookgDt", date_element("Dt", booked_on)),
-        parent_element("ValDt", date_element("Dt", booked_on)),
+        status,
         reference,
-        parent_element(
-            "BkTxCd",
-            parent_element(
-                "Domn",
-                "<Cd>PMNT</Cd>",
-                parent_element(
-                    "Fmly", text_element("Cd", family), text_element("SubFmlyCd", details.family)
-                ),
-            ),
-        ),
+        f"<BkTxCd><Domn><Cd>PMNT</Cd><Fmly>{codes}</Fmly></Domn></BkTxCd>",
         parent_element(
             "NtryDtls",
             parent_element(

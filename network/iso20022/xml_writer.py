@@ -25,6 +25,8 @@ def text_element(tag: str, text: str | None, length_max: int = 35) -> str:
     if not text:
         return ""
     text = text[:length_max]
+    if text.isalnum():
+        return f"<{tag}>{text}</{tag}>"
     if not text.isprintable():
         text = _INVALID_XML_CHARS.sub("\ufffd", text)
     return f"<{tag}>{escape_text(text)}</{tag}>"

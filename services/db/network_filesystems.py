@@ -36,6 +36,12 @@ def detect_network_file_system(path: Path, mounts: Path = MOUNTS) -> str | None:
     """Return the type of network file system, such as `nfs4`, that holds `path`, or None for a
     local disk. The path need not exist yet.
     """
+    file_system = detect_file_system(path, mounts)
+    return file_system if file_system in NETWORK_FILE_SYSTEMS else None
+
+
+def detect_file_system(path: Path, mounts: Path = MOUNTS) -> str | None:
+    """Return the type of the file system that holds `path`, or None if it is unknown."""
     folder = path.absolute()
     while not folder.exists():
         folder = folder.parent
@@ -49,6 +55,5 @@ def detect_network_file_system(path: Path, mounts: Path = MOUNTS) -> str | None:
         # 36 35 98:0 /mnt1 /mnt2 rw,noatime master:1 - ext3 /dev/root rw,errors=continue
         mount_fields, _, filesystem_fields = line.partition(" - ")
         if mount_fields.split()[2:3] == [device_id]:
-            filesystem_type = filesystem_fields.split(" ", 1)[0]
-            return filesystem_type if filesystem_type in NETWORK_FILE_SYSTEMS else None
+            return filesystem_fields.split(" ", 1)[0]
     return None

@@ -177,7 +177,7 @@ async def _assemble_gateway(
         files = GatewayFiles(config.card, config.card_keys)
         directory = partial(_read_payee_accounts, vault, bank)
         interbank = await stack.enter_async_context(
-            open_interbank(files, settings, books, vault, writer, directory, outbox, screening)
+            open_interbank(files, settings, books, vault, writer, directory, outbox, screening.gate)
         )
         if _is_shared(database):  # another instance may receive the next message
             interbank.delivery.idle_poll_s = POLL_INTERVAL_S

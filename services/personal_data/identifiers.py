@@ -55,7 +55,8 @@ def fold_text(text: str) -> str:
     """Normalize text for comparison, ignoring case, width, extra spaces and invisible
     characters.
     """
-    return " ".join(normalize("NFKC", plain(text)).casefold().split())[:_FOLDED_MAX]
+    visible_text = text if text.isascii() else normalize("NFKC", plain(text))
+    return " ".join(visible_text.casefold().split())[:_FOLDED_MAX]
 
 
 def identifiers_for_query(text: str) -> list[str]:

@@ -82,12 +82,14 @@ PAYEE_MARKS: Final = Table(
 """The search tokens of each entry. See `Vault.search_tokens`."""
 Index("payee_marks_of", PAYEE_MARKS.c.payee)
 
-_CURRENT_IDS: Final = (
-    select(PAYEE_MARKS.c.token, PAYEES.c.id)
+_ALL_ENTRIES: Final = (
+    select(PAYEES, PAYEE_MARKS.c.token)
     .join_from(PAYEE_MARKS, PAYEES, PAYEE_MARKS.c.payee == PAYEES.c.id)
     .where(PAYEE_MARKS.c.token.in_(bindparam("tokens", expanding=True)))
-    .where(PAYEES.c.owner == bindparam("bank"), PAYEES.c.ended_ms.is_(None))
+    .where(PAYEES.c.owner == bindparam("bank"))
 )
+_CURRENT_ENTRIES: Final = _ALL_ENTRIES.where(PAYEES.c.ended_ms.is_(None))
+_CURRENT_IDS: Final = _CURRENT_ENTRIES.with_only_columns(PAYEE_MARKS.c.token, PAYEES.c.id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,14 +186,8 @@ def find_entries(
     marks_by_entry: dict[bytes, set[str]] = defaultdict(set)
     rows: dict[bytes, Row[Any]] = {}
     for batch in batched(marks_by_token):
-        statement = (
-            select(PAYEES, PAYEE_MARKS.c.token)
-            .join(PAYEE_MARKS, PAYEE_MARKS.c.payee == PAYEES.c.id)
-            .where(PAYEE_MARKS.c.token.in_(batch), PAYEES.c.owner == bank)
-        )
-        if not ended:
-            statement = statement.where(PAYEES.c.ended_ms.is_(None))
-        for row in connection.execute(statement):
+        statement = _ALL_ENTRIES if ended else _CURRENT_ENTRIES
+        for row in connection.execute(statement, {"tokens": batch, "bank": bank}):
             rows[row.id] = row
             marks_by_entry[row.id].add(marks_by_token[row.token])
     by_mark: dict[str, list[Entry]] = defaultdict(list)

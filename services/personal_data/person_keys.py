@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from sqlalchemy import (
     BigInteger,
+    BindParameter,
     Boolean,
     Column,
     Connection,
@@ -22,6 +23,7 @@ from sqlalchemy import (
     LargeBinary,
     MetaData,
     Table,
+    bindparam,
     delete,
     insert,
     select,
@@ -111,6 +113,16 @@ ERASURES: Final = Table(
 restored store. It holds no name or IBAN."""
 SCRUBS_DUE: Final = Table("key_scrubs_due", KEYS, Column("id", LargeBinary, primary_key=True))
 """One row for each deletion whose remains may still be in the database's files."""
+
+KEY_LIST: Final[BindParameter[Any]] = bindparam("keys", expanding=True)
+"""The parameter for one of `batched`'s lists, in a statement that is built only once."""
+_KEYS: Final = select(PEOPLE.c.id, PEOPLE.c.key).where(PEOPLE.c.id.in_(KEY_LIST))
+_NAMES: Final = select(NAMES.c.person, NAMES.c.token).where(NAMES.c.person.in_(KEY_LIST))
+_OWNERS: Final = (
+    select(MARKS.c.token, PEOPLE.c.id, PEOPLE.c.one)
+    .join(PEOPLE, PEOPLE.c.id == MARKS.c.person)
+    .where(MARKS.c.token.in_(KEY_LIST))
+)
 
 
 class _Owner(NamedTuple):
@@ -286,11 +298,9 @@ def fetch_keys(connection: Connection, people: Iterable[bytes]) -> dict[bytes, b
     erased.
     """
     return {
-        row.id: row.key
+        person: key
         for batch in batched(people)
-        for row in connection.execute(
-            select(PEOPLE.c.id, PEOPLE.c.key).where(PEOPLE.c.id.in_(batch))
-        )
+        for person, key in connection.execute(_KEYS, {"keys": batch}).all()
     }
 
 
@@ -425,13 +435,9 @@ def _fetch_owners(
 ) -> dict[str, _Owner]:
     by_token = {cipher.token(identifier): identifier for identifier in marks}
     return {
-        by_token[row.token]: _Owner(row.id, row.one)
+        by_token[token]: _Owner(person, group)
         for batch in batched(by_token)
-        for row in connection.execute(
-            select(MARKS.c.token, PEOPLE.c.id, PEOPLE.c.one)
-            .join(PEOPLE, PEOPLE.c.id == MARKS.c.person)
-            .where(MARKS.c.token.in_(batch))
-        )
+        for token, person, group in connection.execute(_OWNERS, {"keys": batch}).all()
     }
 
 
@@ -439,11 +445,9 @@ def _find_missing_names(
     connection: Connection, cipher: IdentifierCipher, names: set[tuple[bytes, str]]
 ) -> set[tuple[bytes, str]]:
     stored = {
-        (row.person, row.token)
+        (person, token)
         for batch in batched({person for person, _ in names})
-        for row in connection.execute(
-            select(NAMES.c.person, NAMES.c.token).where(NAMES.c.person.in_(batch))
-        )
+        for person, token in connection.execute(_NAMES, {"keys": batch}).all()
     }
     return {
         (person, identifier)

@@ -19,12 +19,13 @@ from sqlalchemy import (
     MetaData,
     String,
     Table,
+    bindparam,
     delete,
     insert,
     select,
 )
 
-from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.person_keys import KEY_LIST, batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 STORE: Final = MetaData()
@@ -52,7 +53,8 @@ Index("people_links_record", LINKS.c.kind, LINKS.c.record)
 
 Link = tuple[PersonId, bytes]
 """A data subject's id and the key of a record about them."""
-_BATCH_SIZE: Final = 500
+_LINK: Final = insert(LINKS)
+_UNLINK: Final = delete(LINKS).filter_by(kind=bindparam("kind")).where(LINKS.c.record.in_(KEY_LIST))
 
 
 def pair_with_key_database(connection: Connection, vault: Vault) -> None:
@@ -76,14 +78,13 @@ def link_records(connection: Connection, kind: str, links: Iterable[Link]) -> No
         for person, record in dict.fromkeys(links)
     ]
     if rows:
-        connection.execute(insert(LINKS), rows)
+        connection.execute(_LINK, rows)
 
 
 def unlink_records(connection: Connection, kind: str, records: Sequence[bytes]) -> None:
     """Remove the data subject links of deleted records."""
-    for start in range(0, len(records), _BATCH_SIZE):
-        batch = records[start : start + _BATCH_SIZE]
-        connection.execute(delete(LINKS).where(LINKS.c.kind == kind, LINKS.c.record.in_(batch)))
+    for batch in batched(records):
+        connection.execute(_UNLINK, {"kind": kind, "keys": batch})
 
 
 def find_linked_records(

@@ -183,20 +183,13 @@ class Vault:
         `get_or_create_person`.
         """
         cipher = self.cipher_for_identifiers
-        existing_ids = self.keys.read(
-            lambda connection: persons.find_person_ids(connection, cipher, mark_sets)
-        )
-        new_mark_sets = [
-            marks for marks, person in zip(mark_sets, existing_ids, strict=True) if person is None
-        ]
-        new_ids = iter(
-            self.keys.write(
-                lambda connection: persons.register_people(connection, cipher, new_mark_sets)
-            )
-            if new_mark_sets
-            else ()
-        )
-        return [PersonId(next(new_ids) if person is None else person) for person in existing_ids]
+        distinct = list(dict.fromkeys(map(tuple, mark_sets)))
+        existing_ids = self.keys.read(lambda keys: persons.find_person_ids(keys, cipher, distinct))
+        ids = {marks: id_ for marks, id_ in zip(distinct, existing_ids, strict=True) if id_}
+        if new_sets := [marks for marks in distinct if marks not in ids]:
+            new_ids = self.keys.write(lambda keys: persons.register_people(keys, cipher, new_sets))
+            ids.update(zip(new_sets, new_ids, strict=True))
+        return [PersonId(ids[tuple(marks)]) for marks in mark_sets]
 
     def filter_not_erased(self, people: Iterable[PersonId]) -> set[PersonId]:
         """Return those of these people who have not been erased."""

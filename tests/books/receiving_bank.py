@@ -14,6 +14,7 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, NewRole, Subject
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment, LimitSet
+from tallystick.services.books.compliance.screening.requests import add_requests
 from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.outbox import Outbox
@@ -80,16 +81,8 @@ class ReceivingBank:
         self.bank.restart_service()
         self.screening = self.run(start_screening(self.database, self.vault, ALDER, True))
         self.outbox = Outbox(self.database, clock, self.folder if uses_folders else None)
-        self.delivery = InboundDelivery(
-            books,
-            self.vault,
-            self.outbox,
-            WRITER,
-            print,
-            clock,
-            self.screening,
-            self.screening.gate,
-        )
+        gate = self.screening.gate
+        self.delivery = InboundDelivery(books, self.vault, self.outbox, WRITER, print, gate, clock)
         stored = StoredMessages(self.vault, ALDER, self.account.account)
         self.reporter = Reporter(books, ALDER, WRITER, UTC, stored)
         intake = Intake(self.database, self.vault, clock, UTC)
@@ -127,7 +120,8 @@ class ReceivingBank:
     def store_message(self, message: NewMessage) -> None:
         (row,) = interbank_store.encrypt_messages(self.vault, [message], {})
         self.run(self.database.write_durably(interbank_store.insert_rows, [row]))
-        self.run(self.screening.gate.request_screening([InboundMessage(row, message.message)]))
+        requests = self.screening.gate.build_requests([InboundMessage(row, message.message)])
+        self.run(self.database.write(add_requests, self.vault, list(requests.values())))
 
     def receive(self, debtor: str, payee: AccountHolder | None = None) -> Incoming:
         """Receive a message and its money, and let the services act."""

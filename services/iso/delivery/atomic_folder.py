@@ -7,24 +7,30 @@ published and is not written again. That holds only for the same staging folder,
 includes its random id.
 """
 
+import ctypes
 import errno
 import os
+import re
 from collections.abc import Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor, wait
 from pathlib import Path
 from secrets import token_hex
 from typing import Final
 
 from tallystick.common.atomic_files import sync_folder, write_output
+from tallystick.services.db.network_filesystems import detect_file_system
 
 STAGING_DIR: Final = ".staged"
 ID_FILE: Final = ".id"
-SYNC_WORKERS: Final = 16
-"""Number of concurrent fsync calls. A journaling file system commits them together, which is about
-twenty times as fast as syncing one file at a time.
+SYNCFS_FILES_MIN: Final = 8
+"""Number of files from which one `syncfs` replaces their fsyncs. It costs about as much CPU time as
+two of them, but also waits for what other programs have written to the file system.
 """
+SYNC_WORKERS: Final = 16
+"""Number of concurrent fsync calls. A journaling file system commits them together."""
 OPEN_FILES_MAX: Final = 100
 """Maximum number of files that one call keeps open. Many systems allow 1,024 per process."""
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class AtomicFolder:
@@ -38,6 +44,7 @@ class AtomicFolder:
         self._staging_dir = path / STAGING_DIR
         self._ensure_directories()
         self._sync_pool = ThreadPoolExecutor(SYNC_WORKERS, "files")
+        self._can_syncfs = _is_syncfs_durable(self._staging_dir)
 
     def _ensure_directories(self) -> None:
         """Create the directories if they are missing: a consumer may remove empty ones."""
@@ -77,31 +84,32 @@ class AtomicFolder:
         """Write files durably to the staging folder, replacing any with the same names."""
         self._ensure_directories()
         items = list(files.items())
-        for start in range(0, len(items), OPEN_FILES_MAX):
-            self._write_and_sync(items[start : start + OPEN_FILES_MAX])
-        sync_folder(self._staging_dir)
+        # `syncfs` reports only the write errors that occur after its descriptor was opened.
+        folder = os.open(self._staging_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            if self._can_syncfs and len(items) >= SYNCFS_FILES_MIN:
+                for name, content in items:
+                    os.close(_write_file(folder, name, content))
+                _syncfs(folder)
+            else:
+                for start in range(0, len(items), OPEN_FILES_MAX):
+                    self._write_and_sync(folder, items[start : start + OPEN_FILES_MAX])
+            os.fsync(folder)
+        finally:
+            os.close(folder)
 
-    def _write_and_sync(self, files: Iterable[tuple[str, bytes]]) -> None:
-        handles = []
+    def _write_and_sync(self, folder: int, files: Iterable[tuple[str, bytes]]) -> None:
+        handles, futures = list[int](), list[Future[None]]()
         try:
             for name, content in files:
-                handle = os.open(
-                    self._staging_dir / name,
-                    os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC,
-                    0o640,
-                )
-                handles.append(handle)
-                remaining = memoryview(content)
-                while remaining:
-                    remaining = remaining[os.write(handle, remaining) :]
-            futures = [
-                self._sync_pool.submit(_fsync_all, handles[worker::SYNC_WORKERS])
-                for worker in range(min(SYNC_WORKERS, len(handles)))
-            ]
-            wait(futures)  # wait for all, even if one fails, before closing the files
+                handles.append(_write_file(folder, name, content))
+            shares = [handles[first::SYNC_WORKERS] for first in range(1, SYNC_WORKERS)]
+            futures = [self._sync_pool.submit(_fsync_all, share) for share in shares if share]
+            _fsync_all(handles[::SYNC_WORKERS])
             for future in futures:
                 future.result()
         finally:
+            wait(futures)  # wait for all, even if one fails, before closing the files
             for handle in handles:
                 os.close(handle)
 
@@ -114,12 +122,38 @@ class AtomicFolder:
         """Move staged files into the output folder, skipping any that were already moved."""
         for name in names:
             try:
-                (self._staging_dir / name).rename(self._path / name)
+                os.rename(f"{self._staging_dir}/{name}", f"{self._path}/{name}")  # noqa: PTH104  # faster
             except FileNotFoundError:
                 continue
         self._ensure_directories()
         sync_folder(self._path)
         sync_folder(self._staging_dir)
+
+
+def _write_file(folder: int, name: str, content: bytes) -> int:
+    """Write a file without syncing it, and return its open descriptor."""
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC
+    handle = os.open(name, flags, 0o640, dir_fd=folder)
+    try:
+        while content:
+            content = content[os.write(handle, content) :]
+    except OSError:
+        os.close(handle)
+        raise
+    return handle
+
+
+def _is_syncfs_durable(path: Path) -> bool:
+    """Return whether `syncfs` equals an fsync of every file. It drops some errors before Linux
+    5.17, and may not reach the storage of network, FUSE and overlay file systems.
+    """
+    version = [int(number) for number in re.findall("[0-9]+", os.uname().release)[:2]]
+    return version >= [5, 17] and detect_file_system(path) in ("ext4", "xfs")
+
+
+def _syncfs(handle: int) -> None:
+    if _LIBC.syncfs(handle):
+        raise OSError(code := ctypes.get_errno(), os.strerror(code))
 
 
 def _fsync_all(handles: Iterable[int]) -> None:

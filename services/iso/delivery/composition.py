@@ -1,6 +1,6 @@
 """Assembles the components that exchange messages with other banks' gateways.
 
-async with open_interbank(files, config, books, vault, writer, directory, outbox) as interbank:
+async with open_interbank(files, config, …) as interbank:
     await interbank.sender.hand_over(…)           # before a payment is ordered
     app.router.add_post(PATH, interbank.receiver.handle)
     await interbank.delivery.run()                # until cancelled
@@ -30,7 +30,7 @@ from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.receiver import EnvelopeReceiver
 from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.delivery.sender import InterbankSender
-from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
@@ -86,7 +86,7 @@ async def open_interbank(
     writer: RespondingBank,
     directory: Directory,
     outbox: Outbox,
-    screening: MessageScreening | None = None,
+    gate: DeliveryGate,
 ) -> AsyncIterator[InterbankComponents]:
     """Create the components that exchange messages with other banks' gateways, and close them on
     exit.
@@ -97,18 +97,9 @@ async def open_interbank(
         OperationalError: The gateway descriptor or its keys are missing.
     """
     local_gateway = LocalGateway(files.card, files.keys)
-    gate = None if screening is None else screening.gate
     async with open_descriptor_store(config, books) as descriptors:
         sender = InterbankSender(local_gateway, descriptors, books.database, vault)
-        delivery = InboundDelivery(
-            books,
-            vault,
-            outbox,
-            writer,
-            _log_disputed_payment,
-            screening=screening,
-            gate=gate,
-        )
+        delivery = InboundDelivery(books, vault, outbox, writer, _log_disputed_payment, gate)
         receiver = EnvelopeReceiver(
             local_gateway,
             descriptors,
@@ -116,9 +107,9 @@ async def open_interbank(
             vault,
             directory,
             sender,
+            gate,
             on_stored=delivery.wake,
             own_agent=writer.agent,
-            gate=gate,
         )
         handovers = TimeLimitedSender(sender)
         lost_messages = LostMessages(books, sender, local_gateway.card.bank)

@@ -14,7 +14,7 @@ from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
 import structlog
-from sqlalchemy import Connection, Select, Table, exists, select, tuple_
+from sqlalchemy import Connection, Select, Table, bindparam, exists, select, tuple_
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.header_writer import RespondingBank
@@ -23,7 +23,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.app.reader import sleep_unless_stopped
-from tallystick.services.books.compliance.screening.requests import incoming_request_key
+from tallystick.services.books.compliance.screening.requests import ScreeningRequest, add_requests
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
@@ -32,14 +32,15 @@ from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.interbank.app_header import header_from_wire
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
 from tallystick.services.iso.messages.message_ids import response_message_id
+from tallystick.services.iso.messages.payment_log import log_payment
 from tallystick.services.iso.screening.delivery_gate import (
     DeliveryGate,
     InboundMessage,
+    ScreenedMessages,
     keep_requests,
 )
-from tallystick.services.iso.screening.screener import MessageScreening, MessageToScreen
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_store import Key, Row, State, decode_row
+from tallystick.services.iso.store.interbank_store import ROWS, Key, Row, State, decode_row
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.outbox_store import OutboxEntry, delete_entries
 from tallystick.services.iso.store.stored_messages import decrypt_intact
@@ -54,12 +55,20 @@ HEIGHT_POLL_S: Final = 0.05
 IDLE_POLL_S: Final = 5.0
 """Interval between two polls while no message awaits delivery, if this instance receives all."""
 RETRY_DELAY_S: Final = 1.0
+RETRY_LOG_MS: Final = 5_000
+"""Interval at which a message is logged while its delivery keeps failing."""
 RETENTION_MARGIN_MS: Final = 3_600_000
 """How long a message is kept after its payment's deadline, measured in ledger time."""
 CLEANUP_INTERVAL_MS: Final = 60_000
 
 _IS_UNDELIVERED: Final = PASSED.c.until_ms.is_not(None), PASSED.c.state != int(State.QUEUED)
 _ANY_UNDELIVERED: Final = select(PASSED.c.until_ms).where(*_IS_UNDELIVERED).limit(1)
+_NOTICES: Final = (
+    ROWS.where(PASSED.c.until_ms.is_not(None))
+    .filter_by(state=int(State.WAITS), root=ZERO)
+    .limit(DELIVERY_BATCH_MAX)
+)
+"""Messages without a payment of their own, such as recalls, which are delivered immediately."""
 
 log = structlog.get_logger("iso")
 
@@ -82,6 +91,20 @@ Dispute = Callable[[SettledInboundPayment], None]
 """Callback for a settled payment that does not match the message it commits to."""
 
 
+class _Batch(NamedTuple):
+    """What one snapshot shows to be due."""
+
+    deliverable: dict[Key, AnnouncedPayment | Notice]
+    screened: ScreenedMessages
+    late_requests: dict[Key, ScreeningRequest]
+    mismatches: list[SettledInboundPayment]
+    disputed: list[Key]
+    """The messages of `mismatches` whose right payment has not settled."""
+    ledger_ms: int
+    overdue: list[Key] | None
+    """The overdue messages to keep, or None if no message may be deleted now."""
+
+
 class InboundDelivery:
     """Polls for settled incoming payments and adds their messages to the outbox."""
 
@@ -92,9 +115,8 @@ class InboundDelivery:
         outbox: Outbox,
         writer: RespondingBank,
         on_dispute: Dispute,
+        gate: DeliveryGate,
         clock_ms: Callable[[], int] = unix_ms,
-        screening: MessageScreening | None = None,
-        gate: DeliveryGate | None = None,
     ) -> None:
         """Set up the delivery of incoming messages to the bank's payment hub.
 
@@ -107,7 +129,6 @@ class InboundDelivery:
         self._writer = writer
         self._on_dispute = on_dispute
         self._clock_ms = clock_ms
-        self._screening = screening
         self._gate = gate
         self.idle_poll_s = IDLE_POLL_S
         self._height = 0
@@ -116,6 +137,8 @@ class InboundDelivery:
         """The ledger time at which expired messages were last deleted."""
         self._message_stored = asyncio.Event()
         self._gap_messages = GapMessages()
+        self._log_due_ms: dict[Key, int] = {}
+        """The messages of the current pass, each with the time from which a failure is logged."""
 
     def wake(self) -> None:
         """Resume polling, because a message has been stored."""
@@ -155,80 +178,80 @@ class InboundDelivery:
 
         Also delivers pending notices, and deletes messages whose payments can no longer settle.
         """
-        database = self._books.database
-        settled, ledger_ms, overdue = await self._books.run_query(self._read_ledger_state)
-        notices = [*await database.read(_read_undelivered_notices)]
-        messages = await asyncio.to_thread(
-            interbank_store.decrypt_messages,
-            self._vault,
-            [*(payment.row for payment in settled), *notices],
-        )
-        matched: dict[Key, tuple[SettledInboundPayment, AnnouncedPayment]] = {}
-        disputed: list[Key] = []
+        try:
+            batch = await self._books.run_query(self._read_batch)
+            delivered_count = await self._commit_batch(batch)
+        except (OperationalError, Refused, OSError) as error:
+            self._log_retries(str(error))
+            raise
+        self._log_due_ms = {}
+        # Messages that were left undelivered can be past their deadlines.
+        if batch.overdue is not None and delivered_count == len(batch.deliverable):
+            await self._delete_expired(batch.overdue, batch.ledger_ms)
+        return delivered_count
+
+    def _log_retries(self, why: str) -> None:
+        """Log the messages of a failed pass, whether or not screening would have withheld them."""
+        now_ms = self._clock_ms()
+        for key, due_ms in self._log_due_ms.items():
+            if due_ms <= now_ms:
+                log_payment("incoming message will be retried", key.id, bank=key.bank, why=why)
+                self._log_due_ms[key] = now_ms + RETRY_LOG_MS
+
+    def _read_batch(self, snapshot: ReadSnapshot) -> _Batch:
+        self._height = snapshot.as_of.height
+        connection, ledger_ms = snapshot.connection, snapshot.as_of.time_ms
+        settled = _read_settled_payments(snapshot)
+        notices = list(map(decode_row, connection.execute(_NOTICES)))
+        rows = [*(payment.row for payment in settled), *notices]
+        due_keys = sorted(row.key for row in rows if row.state is not State.DISPUTED)
+        self._log_due_ms = {key: self._log_due_ms.get(key, 0) for key in due_keys}
+        messages = interbank_store.decrypt_messages(self._vault, rows)
+        matched, positions, mismatches = {}, {}, []
         for payment, message in zip(settled, messages, strict=False):
             if isinstance(message, AnnouncedPayment) and _matches_announcement(payment, message):
-                matched[payment.row.key] = payment, message
-            elif payment.row.state != State.DISPUTED:
-                disputed.append(payment.row.key)
-                self._on_dispute(payment)
-        if disputed:
-            await database.write_durably(
-                interbank_store.mark_disputed, [key for key in disputed if key not in matched]
-            )
-        clear, exempt = await self._select_deliverable(matched)
+                matched[payment.row.key] = InboundMessage(payment.row, message)
+                positions[payment.row.key] = payment.place.position
+            elif payment.row.state is not State.DISPUTED:
+                mismatches.append(payment)
+        disputed = [item.row.key for item in mismatches if item.row.key not in matched]
+        screened = self._gate.classify(connection, list(matched.values()))
         deliverable: dict[Key, AnnouncedPayment | Notice] = {
-            item.row.key: item.payment for item in clear + exempt
+            item.row.key: item.payment for item in screened.clear + screened.exempt
         }
         for row, notice in zip(notices, messages[len(settled) :], strict=True):
             if notice is not None:
                 deliverable[row.key] = notice
-        delivered_count = await self._add_to_outbox(deliverable, clear) if deliverable else 0
-        if overdue is not None:
-            await database.write_durably(interbank_store.extend_deadlines_to, overdue, ledger_ms)
-            cutoff_ms = ledger_ms - RETENTION_MARGIN_MS
-            kept = await self._books.run_query(
-                self._gap_messages.find, cutoff_ms, RETENTION_MARGIN_MS
-            )
-            has_more = True
-            while has_more:
-                deleted_count = await database.write_durably(
-                    interbank_store.delete_expired, cutoff_ms, kept
-                )
-                has_more = deleted_count == interbank_store.KEYS_PER_QUERY_MAX
-            self._last_cleanup_ms = ledger_ms
-        return delivered_count
+        requests = self._gate.build_late_requests(connection, screened.exempt, positions)
+        has_backlog = sum(item.row.state is State.WAITS for item in settled) == DELIVERY_BATCH_MAX
+        overdue = None
+        if ledger_ms - self._last_cleanup_ms > CLEANUP_INTERVAL_MS and not has_backlog:
+            overdue = _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS)
+        return _Batch(deliverable, screened, requests, mismatches, disputed, ledger_ms, overdue)
 
-    async def _select_deliverable(
-        self, matched: Mapping[Key, tuple[SettledInboundPayment, AnnouncedPayment]]
-    ) -> tuple[list[InboundMessage], list[InboundMessage]]:
-        """Return the messages that are clear, and those that are screened afterwards."""
-        clear: list[InboundMessage] = []
-        exempt = [InboundMessage(payment.row, message) for payment, message in matched.values()]
-        if self._gate is not None:
-            clear, exempt = await self._gate.select_screened(exempt)
-        if self._screening is not None:
-            await self._screening.request(
-                [_to_screening_request(*matched[item.row.key]) for item in exempt]
-            )
-        return clear, exempt
-
-    async def _add_to_outbox(
-        self, messages: Mapping[Key, AnnouncedPayment | Notice], clear: Sequence[InboundMessage]
-    ) -> int:
-        """Add the messages that no other instance has added, and return their count.
+    async def _commit_batch(self, batch: _Batch) -> int:
+        """Record a batch in one transaction, and return how many messages it added to the outbox.
 
         A folder gets its files immediately. Over HTTPS, screening ends when they are first offered.
         """
+        messages, screened, requests = batch.deliverable, batch.screened, batch.late_requests
+        for payment in batch.mismatches:
+            self._on_dispute(payment)
+        if not (messages or screened.withheld or batch.disputed):
+            return 0
         is_immediate = self._outbox.folder is not None
 
-        def add_messages(connection: Connection) -> list[OutboxEntry]:
+        def record_batch(connection: Connection) -> list[OutboxEntry]:
+            interbank_store.mark_disputed(connection, batch.disputed)
+            self._gate.withhold(connection, screened)
             states = interbank_store.lock_states(connection, list(messages))
             keys = [key for key in messages if states.get(key, State.QUEUED) is not State.QUEUED]
             if not is_immediate:
                 interbank_store.mark_queued(connection, keys)
-                keep_requests(connection, clear)
-            elif not self._mark_delivered(connection, keys, clear):
+                keep_requests(connection, screened.clear)
+            elif not self._gate.mark_delivered(connection, keys, screened.clear):
                 return []
+            add_requests(connection, self._vault, [requests[key] for key in requests.keys() & keys])
             return list(map(to_outbox_entry, keys))
 
         files = {
@@ -236,18 +259,18 @@ class InboundDelivery:
             for key, message in messages.items()
             if is_immediate
         }
-        return len(await self._outbox.add("received", add_messages, files))
+        return len(await self._outbox.add("received", record_batch, files))
 
-    def _mark_delivered(
-        self, connection: Connection, keys: Sequence[Key], clear: Sequence[InboundMessage]
-    ) -> bool:
-        """End the screening of these messages, or return False if one is no longer clear."""
-        delivered = set(keys)
-        screened = [message for message in clear if message.row.key in delivered]
-        if self._gate is not None and not self._gate.end_screening(connection, screened):
-            return False
-        interbank_store.mark_delivered(connection, keys)
-        return True
+    async def _delete_expired(self, overdue: Sequence[Key], ledger_ms: int) -> None:
+        """Delete the messages whose payments can no longer settle, except those in `overdue`."""
+        write, cutoff_ms = self._books.database.write_durably, ledger_ms - RETENTION_MARGIN_MS
+        await write(interbank_store.extend_deadlines_to, overdue, ledger_ms)
+        kept = await self._books.run_query(self._gap_messages.find, cutoff_ms, RETENTION_MARGIN_MS)
+        has_more = True
+        while has_more:
+            deleted_count = await write(interbank_store.delete_expired, cutoff_ms, kept)
+            has_more = deleted_count == interbank_store.KEYS_PER_QUERY_MAX
+        self._last_cleanup_ms = ledger_ms
 
     async def _offer_messages(self, entries: Sequence[OutboxEntry]) -> Contents:
         """Return the content of the outbox entries that screening does not withhold.
@@ -256,13 +279,12 @@ class InboundDelivery:
         """
         database = self._books.database
         keys = [interbank_store.decode_key(entry.source) for entry in entries]
-        rows = list((await database.read(interbank_store.fetch_rows, keys)).values())
-        decrypt = partial(interbank_store.decrypt_messages, self._vault)
-        decrypted = await asyncio.to_thread(lambda: decrypt_intact(decrypt, rows))
-        messages = {row.key: message for row, message in decrypted if message is not None}
+        rows, messages, screened = await database.read(self._read_offer, keys)
         delivered = {row.key for row in rows if row.state is State.ENDED}
-        if undelivered := [row for row in rows if row.key not in delivered]:
-            delivered |= await self._end_screening(undelivered, messages)
+        if undelivered := [row.key for row in rows if row.key not in delivered]:
+            delivered |= await database.write_durably(
+                self._record_offer, undelivered, messages, screened
+            )
         contents: dict[OutboxEntry, bytes | None] = {}
         for entry, key in zip(entries, keys, strict=True):
             if key not in messages:
@@ -272,56 +294,41 @@ class InboundDelivery:
                 contents[entry] = self._build_file(key, messages[key], entry.added_ms)
         return contents
 
-    async def _end_screening(
-        self, rows: Sequence[Row], messages: Mapping[Key, AnnouncedPayment | Notice]
+    def _read_offer(
+        self, connection: Connection, keys: Sequence[Key]
+    ) -> tuple[list[Row], dict[Key, AnnouncedPayment | Notice], ScreenedMessages]:
+        """Return these rows, their readable messages, and the screening of the queued payments."""
+        rows = list(interbank_store.fetch_rows(connection, keys).values())
+        decrypted = decrypt_intact(partial(interbank_store.decrypt_messages, self._vault), rows)
+        payments = [
+            InboundMessage(row, message)
+            for row, message in decrypted
+            if row.state is State.QUEUED and isinstance(message, AnnouncedPayment)
+        ]
+        messages = {row.key: message for row, message in decrypted if message is not None}
+        return rows, messages, self._gate.classify(connection, payments)
+
+    def _record_offer(
+        self,
+        connection: Connection,
+        keys: Sequence[Key],
+        messages: Mapping[Key, AnnouncedPayment | Notice],
+        screened: ScreenedMessages,
     ) -> set[Key]:
         """Mark the queued messages that are still clear as delivered, and return their keys. The
         others leave the outbox until they are clear again.
         """
-        payments = [
-            InboundMessage(row, message)
-            for row in rows
-            if row.state is State.QUEUED
-            and isinstance(message := messages.get(row.key), AnnouncedPayment)
-        ]
-        clear, exempt = list[InboundMessage](), payments
-        if self._gate is not None:
-            clear, exempt = await self._gate.select_screened(payments)
-        allowed = {message.row.key for message in clear + exempt}
+        self._gate.withhold(connection, screened)
+        interbank_store.mark_unreadable(connection, [key for key in keys if key not in messages])
+        states = interbank_store.lock_states(connection, keys)
+        unqueued = [key for key in keys if states.get(key) is not State.QUEUED]
+        rows = interbank_store.fetch_rows(connection, unqueued).values()
+        withheld = [to_outbox_entry(row.key).id for row in rows if row.state is State.WITHHELD]
+        delete_entries(connection, withheld)
+        allowed = {message.row.key for message in screened.clear + screened.exempt}
         allowed |= {key for key, message in messages.items() if isinstance(message, Notice)}
-
-        def mark_delivered(connection: Connection) -> set[Key]:
-            keys = [row.key for row in rows]
-            interbank_store.mark_unreadable(
-                connection, [key for key in keys if key not in messages]
-            )
-            states = interbank_store.lock_states(connection, keys)
-            current = interbank_store.fetch_rows(connection, keys).values()
-            withheld = [
-                to_outbox_entry(row.key).id for row in current if row.state is State.WITHHELD
-            ]
-            delete_entries(connection, withheld)
-            offered = [key for key in allowed if states.get(key) is State.QUEUED]
-            return set(offered) if self._mark_delivered(connection, offered, clear) else set()
-
-        return await self._books.database.write_durably(mark_delivered)
-
-    def _read_ledger_state(
-        self, snapshot: ReadSnapshot
-    ) -> tuple[list[SettledInboundPayment], int, list[Key] | None]:
-        """Return the payments to deliver, the ledger time, and the overdue messages to keep.
-
-        The last is None if no message may be deleted now. That includes the time during which a
-        backlog is delivered, because its messages can be past their deadlines.
-        """
-        self._height = snapshot.as_of.height
-        settled, ledger_ms = _read_settled_payments(snapshot)
-        undelivered = sum(payment.row.state is State.WAITS for payment in settled)
-        is_cleanup_due = ledger_ms - self._last_cleanup_ms > CLEANUP_INTERVAL_MS
-        if undelivered == DELIVERY_BATCH_MAX or not is_cleanup_due:
-            return settled, ledger_ms, None
-        overdue_keys = _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS)
-        return settled, ledger_ms, overdue_keys
+        offered = {key for key in allowed if states.get(key) is State.QUEUED}
+        return offered if self._gate.mark_delivered(connection, offered, screened.clear) else set()
 
     def _build_file(self, key: Key, message: AnnouncedPayment | Notice, now_ms: int) -> bytes:
         """Return the file content that the bank's payment hub receives for a message."""
@@ -343,39 +350,20 @@ def _matches_announcement(settled: SettledInboundPayment, message: AnnouncedPaym
     return announced == paid
 
 
-def _to_screening_request(
-    settled: SettledInboundPayment, message: AnnouncedPayment
-) -> MessageToScreen:
-    position = settled.place.position
-    key = incoming_request_key(position)
-    return MessageToScreen(message.document, settled.row.people, key, settled.payee, position)
-
-
 def to_outbox_entry(key: Key) -> OutboxEntry:
     """Return a message's entry, which is named after the payment id and the sending bank."""
     return OutboxEntry("received", f"{key.id.hex()}-{key.bank}", key.raw)
 
 
-def _read_settled_payments(snapshot: ReadSnapshot) -> tuple[list[SettledInboundPayment], int]:
-    """Return settled payments whose messages await delivery, and the latest indexed block's
-    time.
-    """
+def _read_settled_payments(snapshot: ReadSnapshot) -> list[SettledInboundPayment]:
+    """Return settled payments whose messages await delivery."""
     tables = snapshot.tables
     query = _select_settled_payments(tables.payments, tables.accounts, tables.assets)
-    rows = snapshot.connection.execute(query.limit(DELIVERY_BATCH_MAX))
-    settled = [
-        SettledInboundPayment(
-            decode_row(row),
-            decode_position(row.position),
-            row.payer,
-            row.payee,
-            row.code,
-            row.amount_minor,
-            row.id,
-        )
+    rows = snapshot.connection.execute(query, {"count": DELIVERY_BATCH_MAX}).all()
+    return [
+        SettledInboundPayment(decode_row(row), decode_position(row.position), *row[-5:])
         for row in rows
     ]
-    return settled, snapshot.as_of.time_ms
 
 
 @lru_cache(maxsize=2)
@@ -390,15 +378,8 @@ def _select_settled_payments(payments: Table, accounts: Table, assets: Table) ->
         REQUESTS.c.commitment == PASSED.c.root, REQUESTS.c.is_clear.is_not(True)
     )
     return (
-        select(
-            PASSED,
-            payments.c.position,
-            payments.c.id,
-            payments.c.amount_minor,
-            payer.c.account.label("payer"),
-            payee.c.account.label("payee"),
-            assets.c.code,
-        )
+        ROWS.add_columns(payments.c.position, payer.c.account, payee.c.account)
+        .add_columns(assets.c.code, payments.c.amount_minor, payments.c.id)
         .join_from(PASSED, payments, has_commitment)
         .join(payer, payer.c.number == payments.c.payer)
         .join(payee, payee.c.number == payments.c.payee)
@@ -410,6 +391,7 @@ def _select_settled_payments(payments: Table, accounts: Table, assets: Table) ->
             payments.c.status == int(Status.SETTLED),
         )
         .order_by(PASSED.c.state)
+        .limit(bindparam("count", DELIVERY_BATCH_MAX))
     )
 
 
@@ -425,16 +407,3 @@ def _read_overdue_pending_keys(snapshot: ReadSnapshot, before_ms: int) -> list[K
 
 def _has_undelivered_messages(connection: Connection) -> bool:
     return connection.scalar(_ANY_UNDELIVERED) is not None
-
-
-def _read_undelivered_notices(connection: Connection) -> list[Row]:
-    """Return the undelivered non-payment messages, such as recalls. These can be delivered without
-    waiting for a payment to settle.
-    """
-    conditions = (
-        PASSED.c.until_ms.is_not(None),
-        PASSED.c.state == int(State.WAITS),
-        PASSED.c.root == ZERO,
-    )
-    rows = connection.execute(select(PASSED).where(*conditions).limit(DELIVERY_BATCH_MAX))
-    return [decode_row(row) for row in rows]

@@ -217,9 +217,10 @@ class Outbox:
                 self._recovered.discard(kind)
                 yield self._folders[kind]
                 self._recovered.add(kind)
-            except OSError:
+            except OSError as error:
                 self.has_folder_error = True
-                raise
+                # A file's name would tell the log's readers which payment screening has cleared.
+                raise OSError(error.errno, error.strerror, f"{self.folder}/{kind}") from None
 
     async def _recover_folder(self, kind: Kind) -> None:
         """Publish the staged files that have an entry, and delete the others.

@@ -7,11 +7,12 @@ acknowledgement. A different message for the same payment is rejected, and the f
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import structs
 from sqlalchemy import Connection
 
@@ -25,7 +26,8 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused, fail_invariant
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.compliance.screening.requests import ScreeningRequest, add_requests
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store import payment_traces
 from tallystick.services.books.database.store.customer_payments import (
     CustomerPayment,
@@ -43,6 +45,7 @@ from tallystick.services.iso.interbank.envelope import (
     AcceptedMessage,
     AnnouncedPayment,
     Batch,
+    Envelope,
     EnvelopeResponse,
     Notice,
     RejectedMessage,
@@ -55,6 +58,7 @@ from tallystick.services.iso.interbank.message_validation import (
     validate_announced_payment,
     validate_notice,
 )
+from tallystick.services.iso.messages.data_subjects import SubjectsByUetr
 from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.messages.payment_log import log_payment
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
@@ -101,10 +105,10 @@ class EnvelopeReceiver:
         vault: Vault,
         directory: Directory,
         sender: InterbankSender,
+        gate: DeliveryGate,
         clock_ms: Callable[[], int] = unix_ms,
         on_stored: Callable[[], None] = lambda: None,
         own_agent: Agent | None = None,
-        gate: DeliveryGate | None = None,
     ) -> None:
         self._gate = gate
         self._on_stored = on_stored
@@ -153,7 +157,7 @@ class EnvelopeReceiver:
                 it names, or carries an outdated descriptor.
         """
         start_ns = time.time_ns()
-        envelope = await asyncio.to_thread(ENVELOPE.decode, body)
+        envelope = ENVELOPE.decode(body)
         own_descriptor = self._own.card
         if envelope.to != own_descriptor.bank:
             raise Refused(
@@ -162,28 +166,14 @@ class EnvelopeReceiver:
                 f"bank {own_descriptor.bank}",
             )
         await self._descriptors.store_received(envelope.card)
-        batch = await asyncio.to_thread(
-            verify_and_decrypt_envelope, envelope, self._own.decryption_keys
-        )
         sender = envelope.card
-        shapes = self._shapes_by_bank.setdefault(sender.bank, ShapeCache())
-        valid, rejections = await asyncio.to_thread(self._validate_batch, batch, shapes)
-        payments = [(item, parsed) for item, parsed in valid if isinstance(item, AnnouncedPayment)]
-        rejections |= await self._books.run_query(
-            find_account_mismatches, sender.bank, own_descriptor.bank, payments, self._directory
+        batch, valid, rejections = await asyncio.to_thread(
+            self._validate_envelope, envelope, self._own.decryption_keys
         )
-        rejections |= await self._books.database.read(
-            _reject_repeated_transactions, self._vault, sender.bank, payments
+        mismatches, customers = await self._books.run_query(
+            self._check_against_store, sender.bank, own_descriptor.bank, valid
         )
-        if notices := [item for item, _ in valid if isinstance(item, Notice)]:
-            rejections |= await self._books.database.read(
-                _reject_unsettled_notices, sender.bank, notices
-            )
-        if await self._books.database.read(interbank_store.is_backlog_full, sender.bank):
-            rejections = {
-                _get_message_id(item): build_rejection(_get_message_id(item), "", BACKLOG_FULL)
-                for item, _ in valid
-            } | rejections
+        rejections |= mismatches
         if tracing.is_enabled():
             parents = trace_header.parse_trace_headers(sender.bank, batch, trace_lines)
             parents = {id_: text for id_, text in parents.items() if id_ not in rejections}
@@ -194,6 +184,7 @@ class EnvelopeReceiver:
             sender,
             own_descriptor,
             [(item, parsed) for item, parsed in valid if _get_message_id(item) not in rejections],
+            customers,
         )
         rejections |= conflicts
         _log_results(sender.bank, batch, rejections)
@@ -217,10 +208,12 @@ class EnvelopeReceiver:
             for request, reply in zip(requests, replies, strict=True)
         }
 
-    def _validate_batch(
-        self, batch: Batch, shapes: ShapeCache
-    ) -> tuple[list[ValidatedMessage], dict[bytes, RejectedMessage]]:
-        """Validate each message of a batch, and return the valid ones and the rejections."""
+    def _validate_envelope(
+        self, envelope: Envelope, keys: Mapping[bytes, X25519PrivateKey]
+    ) -> tuple[Batch, list[ValidatedMessage], dict[bytes, RejectedMessage]]:
+        """Decrypt an envelope, and return its batch, the valid messages and the rejections."""
+        batch = verify_and_decrypt_envelope(envelope, keys)
+        shapes = self._shapes_by_bank.setdefault(envelope.card.bank, ShapeCache())
         valid: list[ValidatedMessage] = []
         rejections = {}
         now_ms = self._clock_ms()
@@ -235,46 +228,67 @@ class EnvelopeReceiver:
                 valid.append((item, result))
             else:
                 rejections[_get_message_id(item)] = result
-        return valid, rejections
+        return batch, valid, rejections
+
+    def _check_against_store(
+        self, snapshot: ReadSnapshot, sender: int, bank: int, valid: Sequence[ValidatedMessage]
+    ) -> tuple[dict[bytes, RejectedMessage], list[CustomerPayment]]:
+        """Return the rejections that depend on the store, and the other payments' creditors."""
+        connection, now_ms = snapshot.connection, self._clock_ms()
+        payments = [(item, parsed) for item, parsed in valid if isinstance(item, AnnouncedPayment)]
+        notices = [item for item, _ in valid if isinstance(item, Notice)]
+        rejections: dict[bytes, RejectedMessage] = {}
+        if interbank_store.is_backlog_full(connection, sender):
+            ids = (_get_message_id(item) for item, _ in valid)
+            rejections = {id_: build_rejection(id_, "", BACKLOG_FULL) for id_ in ids}
+        rejections |= find_account_mismatches(snapshot, sender, bank, payments, self._directory)
+        rejections |= _reject_repeated_transactions(connection, self._vault, sender, payments)
+        rejections |= _reject_unsettled_notices(connection, sender, notices)
+        drafts = [
+            (
+                CustomerPayment(
+                    item.payment, item.payer, bank, sender, item.asset, item.amount_minor, now_ms
+                ),
+                message,
+            )
+            for item, message in payments
+            if item.payment not in rejections
+        ]
+        identified = identify_customers(snapshot, self._vault, self._own_agent, drafts)
+        return rejections, [payment for payment, _ in identified]
 
     async def _store_messages(
         self,
         sender: GatewayDescriptor,
         own_descriptor: GatewayDescriptor,
         valid: Sequence[ValidatedMessage],
+        customers: Sequence[CustomerPayment],
     ) -> tuple[list[AcceptedMessage], dict[bytes, RejectedMessage]]:
-        """Store messages durably, and return their acknowledgements and any rejections.
+        """Store messages in one durable commit, and return their acknowledgements and rejections.
 
         A repeated message keeps its original acknowledgement. A different message with the same id
         is rejected.
         """
         if not valid:
             return [], {}
-        now_ms = self._clock_ms()
-        signing_key = self._own.signing_key
-        new_messages = [
-            _build_new_message(sender, own_descriptor, item, message, now_ms, signing_key)
-            for item, message in valid
-        ]
-        originals = await read_original_subjects(
-            self._books.database, (item.content for item in new_messages)
+        database, signing_key = self._books.database, self._own.signing_key
+        originals = await read_original_subjects(database, (item.content for _, item in valid))
+        new_messages, rows, requests = await asyncio.to_thread(
+            self._build_records, sender, own_descriptor, signing_key, valid, originals
         )
-        rows = await asyncio.to_thread(
-            interbank_store.encrypt_messages, self._vault, new_messages, originals
-        )
-        customers = await self._identify_creditors(sender.bank, own_descriptor.bank, valid, now_ms)
-        stored_rows = await self._books.database.write_durably(_insert_messages, rows, customers)
-        await self._request_screening(rows, stored_rows, new_messages)
+        earlier_rows = await database.write_durably(self._insert_records, rows, customers, requests)
         self._on_stored()
-        earlier_rows = [
-            stored_rows[row.key] for row in rows if stored_rows[row.key].sealed != row.sealed
-        ]
-        earlier_messages = await asyncio.to_thread(self._decrypt_rows, earlier_rows)
+        earlier_messages = {}
+        if earlier_rows:
+            decrypted = await asyncio.to_thread(
+                interbank_store.decrypt_messages, self._vault, list(earlier_rows.values())
+            )
+            earlier_messages = dict(zip(earlier_rows, decrypted, strict=True))
         accepted: list[AcceptedMessage] = []
         rejections: dict[bytes, RejectedMessage] = {}
-        for item in new_messages:
+        for item, new_row in zip(new_messages, rows, strict=True):
             message_id = item.key.id
-            row = stored_rows[item.key]
+            row = earlier_rows.get(item.key, new_row)
             message = earlier_messages.get(item.key, item.message)
             if message is None or not _is_same_message(message, item.message):
                 rejections[message_id] = build_rejection(message_id, "AM05", CONFLICTING_MESSAGE)
@@ -295,47 +309,45 @@ class EnvelopeReceiver:
             )
         return accepted, rejections
 
-    async def _identify_creditors(
-        self, sender: int, bank: int, valid: Sequence[ValidatedMessage], now_ms: int
-    ) -> list[CustomerPayment]:
-        drafts = [
-            (
-                CustomerPayment(
-                    item.payment, item.payer, bank, sender, item.asset, item.amount_minor, now_ms
-                ),
-                message,
-            )
-            for item, message in valid
+    def _build_records(
+        self,
+        sender: GatewayDescriptor,
+        own_descriptor: GatewayDescriptor,
+        signing_key: Ed25519PrivateKey,
+        valid: Sequence[ValidatedMessage],
+        originals: SubjectsByUetr,
+    ) -> tuple[list[NewMessage], list[Row], dict[Key, ScreeningRequest]]:
+        """Return the acknowledged messages, their encrypted rows and their screening requests."""
+        now_ms = self._clock_ms()
+        messages = [
+            _build_new_message(sender, own_descriptor, item, parsed, now_ms, signing_key)
+            for item, parsed in valid
+        ]
+        rows = interbank_store.encrypt_messages(self._vault, messages, originals)
+        payments = [
+            InboundMessage(row, item)
+            for row, (item, _) in zip(rows, valid, strict=True)
             if isinstance(item, AnnouncedPayment)
         ]
-        identified = await self._books.run_query(
-            identify_customers, self._vault, self._own_agent, drafts
-        )
-        return [payment for payment, _ in identified]
+        return messages, rows, self._gate.build_requests(payments)
 
-    async def _request_screening(
-        self, rows: Sequence[Row], stored_rows: dict[Key, Row], messages: Sequence[NewMessage]
-    ) -> None:
-        """Have the payments screened whose messages have been stored for the first time."""
-        if self._gate is not None:
-            await self._gate.request_screening(
-                [
-                    InboundMessage(row, item.message)
-                    for row, item in zip(rows, messages, strict=True)
-                    if isinstance(item.message, AnnouncedPayment)
-                    and stored_rows[row.key].sealed == row.sealed
-                ]
-            )
+    def _insert_records(
+        self,
+        connection: Connection,
+        rows: Sequence[Row],
+        customers: Sequence[CustomerPayment],
+        requests: Mapping[Key, ScreeningRequest],
+    ) -> dict[Key, Row]:
+        """Insert the records of the new messages, and return the stored rows of the others.
 
-    def _decrypt_rows(self, rows: Sequence[Row]) -> dict[Key, AnnouncedPayment | Notice | None]:
-        """Decrypt stored messages. A value is None if one of its data subjects has been erased."""
-        return dict(
-            zip(
-                (row.key for row in rows),
-                interbank_store.decrypt_messages(self._vault, rows),
-                strict=True,
-            )
-        )
+        Those take on the later deadline, because their payments may be submitted again.
+        """
+        earlier = interbank_store.insert_rows(connection, rows)
+        earlier_ids = {key.id for key in earlier}
+        add_customer_payments(connection, [row for row in customers if row.id not in earlier_ids])
+        add_requests(connection, self._vault, [requests[key] for key in requests.keys() - earlier])
+        interbank_store.extend_deadlines(connection, [row for row in rows if row.key in earlier])
+        return earlier
 
 
 def _log_results(bank: int, batch: Batch, rejections: dict[bytes, RejectedMessage]) -> None:
@@ -345,21 +357,6 @@ def _log_results(bank: int, batch: Batch, rejections: dict[bytes, RejectedMessag
         else:
             event = "incoming message rejected" if rejection.code else "incoming message deferred"
             log_payment(event, payment.payment, bank=bank, reason=rejection.code)
-
-
-def _insert_messages(
-    connection: Connection, rows: Sequence[Row], customers: Sequence[CustomerPayment]
-) -> dict[Key, Row]:
-    """Insert the received messages that are not stored yet, and return the stored row of every
-    message.
-
-    Existing rows take on the later deadline, because their payments may be submitted again.
-    """
-    earlier_rows = interbank_store.insert_rows(connection, rows)
-    earlier_ids = {key.id for key in earlier_rows}
-    add_customer_payments(connection, [row for row in customers if row.id not in earlier_ids])
-    interbank_store.extend_deadlines(connection, [row for row in rows if row.key in earlier_rows])
-    return {row.key: row for row in rows} | earlier_rows
 
 
 def _reject_repeated_transactions(

@@ -58,7 +58,7 @@ def _add_unpublished_files(
     is_ready = PASSED.c.until_ms.is_not(None), PASSED.c.state == int(interbank_store.State.READY)
     ready = connection.scalars(select(PASSED.c.key).where(*is_ready).with_for_update())
     keys = [interbank_store.decode_key(key) for key in ready]
-    interbank_store.mark_delivered(connection, keys)
+    interbank_store.mark_delivered(connection, keys, is_screened=False)
     add_entries(connection, map(to_outbox_entry, keys), now_ms, 0, folder_ids.get("received"))
 
 

@@ -20,9 +20,7 @@ from tallystick.services.books.app.reader import retry_until_success, sleep_unle
 from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Line
-from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.gaps import stop_before_gap
-from tallystick.services.books.queries.payments import list_entries
 from tallystick.services.iso.delivery.outbox import Contents
 from tallystick.services.iso.reports.account_reports import (
     Reporter,
@@ -30,6 +28,7 @@ from tallystick.services.iso.reports.account_reports import (
     is_reportable_asset,
 )
 from tallystick.services.iso.reports.report_entries import BookedEntry, build_booked_entries
+from tallystick.services.iso.reports.settled_lines import SettledLines
 from tallystick.services.iso.store.outbox_store import OutboxEntry
 
 POLL_INTERVAL_S: Final = 0.2
@@ -89,6 +88,9 @@ class Notifier:
     _file_count: int = 0
     _awaited: tuple[LedgerPosition, float] | None = None
     """The credit whose details the notifications are waiting for, and since when."""
+    _lines: SettledLines = field(default_factory=SettledLines)
+    _reported_ids: set[str] = field(default_factory=set)
+    """The outbox entries that have been logged because they cannot be rebuilt."""
 
     async def run(self, once: bool = False) -> None:
         """Write notifications until `ending` is set or, with `once`, until there are no new
@@ -148,16 +150,12 @@ class Notifier:
             return [], position
         reporter = self.reporter
         lines: list[Line] = []
-        query: PaymentQuery | None = PaymentQuery(
-            after=position, newest_first=False, limit=LIMIT_MAX
-        )
-        until = position
-        while query is not None and (len(lines) < ENTRIES_PER_BATCH or until <= position):
-            page = list_entries(snapshot, reporter.viewer, query)
-            lines += page.lines
-            query = query.next(page)
-            until = self._round_down(query.after) if query and query.after else latest_position
-        self._is_caught_up = query is None
+        until, end, latest = position, position.position, latest_position.position
+        while end < latest and (len(lines) < ENTRIES_PER_BATCH or until <= position):
+            page, end = self._lines.read_page(snapshot, reporter.viewer, end + 1, latest)
+            lines += page
+            until = self._round_down(decode_position(end)) if end < latest else latest_position
+        self._is_caught_up = end == latest
         lines = [line for line in lines if line.place <= until]
         if self.accounts is not None:
             lines = [line for line in lines if line.account in self.accounts]
@@ -185,7 +183,10 @@ class Notifier:
         return is_whole and (first or date.max) <= booked.entry.booked.date() <= (last or date.max)
 
     async def load_contents(self, entries: Sequence[OutboxEntry]) -> Contents:
-        """Build the notifications of outbox entries, with the details that may be shown now."""
+        """Build the notifications of outbox entries, with the details that may be shown now.
+
+        One that the books lack stays in the outbox, unless an operator has accepted that gap.
+        """
         return await self.reporter.books.run_query(self._rebuild_notifications, entries)
 
     def _rebuild_notifications(
@@ -202,31 +203,37 @@ class Notifier:
         remaining = sorted(position for position in positions if position <= latest)
         lines: list[Line] = []
         while remaining:
-            query = PaymentQuery(
-                after=decode_position(remaining[0] - 1),
-                before=decode_position(remaining[-1] + 1),
-                newest_first=False,
-                limit=LIMIT_MAX,
+            page, end = self._lines.read_page(
+                snapshot, reporter.viewer, remaining[0], remaining[-1]
             )
-            page = list_entries(snapshot, reporter.viewer, query)
-            lines += [line for line in page.lines if line.place.position in positions]
-            rest = query.next(page)
-            read_until = latest if rest is None or rest.after is None else rest.after.position
-            remaining = [position for position in remaining if position > read_until]
+            lines += [line for line in page if line.place.position in positions]
+            remaining = [position for position in remaining if position > end]
         # A span also has other accounts' entries, whose messages must not all be decrypted.
         tags = {entry.name.partition("-n")[0].rpartition("-")[2] for entry in indexed}
         network_hash = genesis_hash(snapshot.genesis)
         lines = [line for line in lines if _derive_account_tag(network_hash, line) in tags]
         booked = build_booked_entries(snapshot, reporter.known, lines, reporter.zone)
         # The id says whether an entry is grouped, whatever this instance's settings are.
-        singles = ([item] for item in booked)
-        groups = _name_groups(snapshot, (*singles, *_group_entries(booked, lambda _: True)))
-        return {
-            entry: self._build_file(entry.name, groups[entry.name])
-            if entry.name in groups
-            else None
-            for entry in indexed
-        }
+        singles = _name_groups(snapshot, ([item] for item in booked))
+        named_groups = _name_groups(snapshot, _group_entries(booked, lambda _: True))
+        groups = {name.partition("-n")[0]: group for name, group in named_groups.items()}
+        contents: dict[OutboxEntry, bytes | None] = {}
+        for entry in indexed:
+            group = (groups if entry.bookings > 1 else singles).get(
+                entry.name.partition("-n")[0], []
+            )
+            height = decode_position(int.from_bytes(entry.source)).height
+            if group:
+                contents[entry] = self._build_file(entry.name, group)
+            elif any(gap.is_accepted and gap.first <= height <= gap.last for gap in snapshot.gaps):
+                log.error("a notification is dropped, as it is in an accepted gap", id=entry.id)
+                contents[entry] = None
+                continue
+            if len(group) != entry.bookings and entry.id not in self._reported_ids:
+                event = "the books lack or add entries of a notification; check the statement"
+                log.error(event, id=entry.id, entries=len(group))
+                self._reported_ids.add(entry.id)
+        return contents
 
     def _build_file(self, message_id: str, group: Sequence[BookedEntry]) -> bytes:
         first, asset = group[0], group[0].line.asset

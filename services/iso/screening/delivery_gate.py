@@ -4,31 +4,36 @@ The gateway learns only whether it may deliver a message. One that is not screen
 same as one that a hit holds back. `services.fraud.screening.incoming_payments` is the other side.
 """
 
-import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from typing import NamedTuple
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, select, update
 
 from tallystick.services.books.compliance.screening.hits import holds_back_hits
-from tallystick.services.books.compliance.screening.lists import read_current_digest
+from tallystick.services.books.compliance.screening.lists import list_versions, read_current_digest
 from tallystick.services.books.compliance.screening.requests import (
     FOREVER_MS,
     ScreeningRequest,
     add_requests,
     delete_requests,
     inbound_message_key,
+    incoming_request_key,
 )
 from tallystick.services.books.compliance.screening.stopped_payments import find_stopped_payments
 from tallystick.services.books.compliance.screening.tables import REQUESTS
-from tallystick.services.db.connections import Database
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, State
 from tallystick.services.iso.store.interbank_tables import PASSED
-from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.person_keys import KEY_LIST, batched
 from tallystick.services.personal_data.vault import Vault
+
+_HAS_KEY: Final = REQUESTS.c.key.in_(KEY_LIST)
+_RESULTS: Final = select(*REQUESTS.c["key", "commitment", "lists", "is_clear"]).where(_HAS_KEY)
+_LOCK_RESULTS: Final = _RESULTS.with_for_update()
+_KEEP: Final = update(REQUESTS).where(_HAS_KEY).values(until_ms=FOREVER_MS)
 
 
 class InboundMessage(NamedTuple):
@@ -43,91 +48,127 @@ class InboundMessage(NamedTuple):
         return inbound_message_key(self.payment.payer, self.payment.payment)
 
 
-class DeliveryGate:
-    """Has one bank's incoming messages screened, and withholds those that are not clear."""
+@dataclass(slots=True)
+class ScreenedMessages:
+    """The messages of settled payments, by what screening allows."""
 
-    def __init__(self, database: Database, vault: Vault, bank: int, is_enabled: bool) -> None:
+    clear: list[InboundMessage] = field(default_factory=list)
+    exempt: list[InboundMessage] = field(default_factory=list)
+    """Those that need no screening before delivery."""
+    withheld: list[InboundMessage] = field(default_factory=list)
+    """Those that are not clear, unless the store has nothing new to record about them."""
+    returned: list[InboundMessage] = field(default_factory=list)
+    """The withheld ones whose payments officers have returned."""
+    missing_requests: list[ScreeningRequest] = field(default_factory=list)
+
+
+class DeliveryGate:
+    """Has one bank's incoming messages screened, and withholds those that are not clear.
+
+    Its methods run in the caller's transactions, so screening adds no commit.
+    """
+
+    def __init__(self, vault: Vault, bank: int, is_enabled: bool) -> None:
         """Without `is_enabled`, only the messages whose screening has begun are withheld."""
-        self._database = database
         self._vault = vault
         self._bank = bank
         self._is_enabled = is_enabled
 
-    async def request_screening(self, messages: Sequence[InboundMessage]) -> None:
-        """Have newly stored messages screened while their payments are on the way."""
-        if self._is_enabled and messages:
-            await self._add_requests(messages, self._database.write)
+    def build_requests(self, messages: Sequence[InboundMessage]) -> dict[Key, ScreeningRequest]:
+        """Return requests that have new messages screened while their payments are on the way."""
+        return {item.row.key: self._build_request(item) for item in messages if self._is_enabled}
 
-    async def select_screened(
-        self, messages: Sequence[InboundMessage]
-    ) -> tuple[list[InboundMessage], list[InboundMessage]]:
-        """Withhold those of these settled payments' messages that are not clear. Return those that
-        are clear, and those that need no screening before delivery.
+    def build_late_requests(
+        self,
+        connection: Connection,
+        messages: Sequence[InboundMessage],
+        positions: Mapping[Key, int],
+    ) -> dict[Key, ScreeningRequest]:
+        """Return the requests that have exempt messages screened after their delivery, if the bank
+        has lists. `positions` are those of their payments.
         """
-        if not messages:
-            return [], []
-        results = await self._database.read(self._read_results, messages)
-        clear, exempt, withheld = [], [], []
+        if not messages or not list_versions(connection, self._bank):
+            return {}
+        requests = {}
+        for message in messages:
+            position = positions[message.row.key]
+            requests[message.row.key] = self._build_request(message)._replace(
+                key=incoming_request_key(position), position=position, until_ms=0, commitment=None
+            )
+        return requests
+
+    def classify(
+        self, connection: Connection, messages: Sequence[InboundMessage]
+    ) -> ScreenedMessages:
+        """Read which of these settled payments' messages may be delivered."""
+        results = self._read_results(connection, messages)
+        screened, withheld = ScreenedMessages(), []
         for message in messages:
             is_clear = results.get(message.request_key)
             if is_clear:
-                clear.append(message)
+                screened.clear.append(message)
             elif is_clear is None and not (self._is_enabled or message.row.state is State.WITHHELD):
-                exempt.append(message)
+                screened.exempt.append(message)
             else:
                 withheld.append(message)
-        if withheld:
-            returned = await self._database.read(self._find_returned, withheld)
-            unscreened = [item for item in withheld if item.request_key not in results]
-            await self._add_requests(
-                [item for item in unscreened if item not in returned], self._database.write_durably
-            )
-            await self._database.write_durably(_withhold_messages, withheld, returned)
-        return clear, exempt
+        ids = (message.payment.payment for message in withheld)
+        stopped = find_stopped_payments(connection, self._bank, ids)
+        for message in withheld:
+            payment = stopped.get((message.payment.payer, message.payment.payment))
+            if payment is not None and payment.state == "returned":
+                screened.returned.append(message)
+            elif message.request_key not in results:
+                screened.missing_requests.append(self._build_request(message))
+            elif message.row.state is State.WITHHELD:
+                continue
+            screened.withheld.append(message)
+        return screened
 
-    def end_screening(self, connection: Connection, messages: Sequence[InboundMessage]) -> bool:
-        """Delete the requests of messages that this transaction delivers. Return False instead if
-        one of them is no longer clear, because the lists or the hits have changed.
+    def withhold(self, connection: Connection, screened: ScreenedMessages) -> None:
+        """Keep the withheld messages and their requests beyond their deadlines. A returned one is
+        final.
         """
-        if messages:
-            results = self._read_results(connection, messages, should_lock=True)
-            if not all(results.get(message.request_key) for message in messages):
-                return False
-            delete_requests(connection, [message.request_key for message in messages])
-            interbank_store.mark_screened(connection, [message.row.key for message in messages])
+        messages = screened.withheld
+        states = interbank_store.lock_states(connection, [message.row.key for message in messages])
+        add_requests(connection, self._vault, screened.missing_requests)
+        interbank_store.mark_withheld(connection, list(states))
+        interbank_store.mark_returned(connection, [item.row.key for item in screened.returned])
+        keep_requests(connection, [message for message in messages if message.row.key in states])
+        # Another instance has delivered these in the meantime.
+        delete_requests(
+            connection, [item.request_key for item in messages if item.row.key not in states]
+        )
+
+    def mark_delivered(
+        self, connection: Connection, keys: Collection[Key], clear: Sequence[InboundMessage]
+    ) -> bool:
+        """Mark messages as delivered, and delete the requests of those in `clear`. Return False
+        instead if one of them is no longer clear, because the lists or the hits have changed.
+        """
+        delivered = set(keys)
+        screened = {item.row.key: item for item in clear if item.row.key in delivered}
+        results = self._read_results(connection, list(screened.values()), should_lock=True)
+        if not all(results.get(message.request_key) for message in screened.values()):
+            return False
+        delete_requests(connection, list(results))
+        interbank_store.mark_delivered(connection, list(screened), is_screened=True)
+        interbank_store.mark_delivered(connection, [*delivered - {*screened}], is_screened=False)
         return True
 
     def _read_results(
         self, connection: Connection, messages: Sequence[InboundMessage], should_lock: bool = False
     ) -> dict[bytes, bool]:
         """Return whether each message that has a request may be delivered, by the request's key."""
-        query = select(REQUESTS.c.key, REQUESTS.c.commitment, REQUESTS.c.lists, REQUESTS.c.is_clear)
-        query = query.with_for_update() if should_lock else query
+        query = _LOCK_RESULTS if should_lock else _RESULTS
         commitments = {message.request_key: message.row.root for message in messages}
         rows = [
             row
             for keys in batched(commitments)
-            for row in connection.execute(query.where(REQUESTS.c.key.in_(keys)))
+            for row in connection.execute(query, {"keys": keys})
             if row.commitment == commitments[row.key]
         ]
         digest = read_current_digest(connection, self._bank) if rows else None
         return {row.key: bool(row.is_clear and row.lists == digest) for row in rows}
-
-    def _find_returned(
-        self, connection: Connection, messages: Sequence[InboundMessage]
-    ) -> list[InboundMessage]:
-        ids = (message.payment.payment for message in messages)
-        stopped = find_stopped_payments(connection, self._bank, ids)
-        returned = {key for key, payment in stopped.items() if payment.state == "returned"}
-        return [item for item in messages if (item.payment.payer, item.payment.payment) in returned]
-
-    async def _add_requests(
-        self, messages: Sequence[InboundMessage], write: Callable[..., Awaitable[None]]
-    ) -> None:
-        """Store requests. One that a power failure loses is stored again at settlement."""
-        if messages:
-            requests = await asyncio.to_thread(list, map(self._build_request, messages))
-            await write(add_requests, self._vault, requests)
 
     def _build_request(self, message: InboundMessage) -> ScreeningRequest:
         return ScreeningRequest(
@@ -181,22 +222,7 @@ def is_return_allowed(connection: Connection, bank: int, key: Key, payer: bytes)
     return not find_withheld(connection, bank, [key])
 
 
-def _withhold_messages(
-    connection: Connection, messages: Sequence[InboundMessage], returned: Sequence[InboundMessage]
-) -> None:
-    """Keep these messages and their requests beyond their deadlines. A returned one is final."""
-    states = interbank_store.lock_states(connection, [message.row.key for message in messages])
-    interbank_store.mark_withheld(connection, list(states))
-    interbank_store.mark_returned(connection, [message.row.key for message in returned])
-    keep_requests(connection, [message for message in messages if message.row.key in states])
-    # Another instance has delivered these in the meantime.
-    delete_requests(
-        connection, [item.request_key for item in messages if item.row.key not in states]
-    )
-
-
 def keep_requests(connection: Connection, messages: Sequence[InboundMessage]) -> None:
     """Keep the requests of undelivered messages from expiring, so that a hit can withhold them."""
     for keys in batched(message.request_key for message in messages):
-        statement = update(REQUESTS).where(REQUESTS.c.key.in_(keys))
-        connection.execute(statement.values(until_ms=FOREVER_MS))
+        connection.execute(_KEEP, {"keys": keys})

@@ -2,9 +2,15 @@
 
 It reads the canonical document instead of the parsed content, which omits ultimate parties,
 intermediaries and a return's chain. Of an address, only the country is extracted.
+
+Only a document's markup is parsed, once for all documents that share it. Each text is replaced
+by its index, so the result says where the parties' fields are and holds none of their values.
 """
 
-from typing import Final
+import re
+from functools import lru_cache
+from html import unescape
+from typing import Final, NamedTuple
 from xml.etree.ElementTree import Element, fromstring
 
 from tallystick.network.country_names import find_country_code
@@ -29,7 +35,23 @@ _ROLES: Final = {
     **{f"PrvsInstgAgt{number}": "previous instructing agent" for number in (1, 2, 3)},
 }
 _BICS: Final = ("BICFI", "BIC", "AnyBIC", "BICOrBEI")
-_FREE_TEXT: Final = frozenset(("Ustrd", "AddtlRmtInf", "InstrInf", "InstrForDbtrAgt", "AddtlInf"))
+_FREE_TEXT: Final = ("Ustrd", "AddtlRmtInf", "InstrInf", "InstrForDbtrAgt", "AddtlInf")
+_TEXT: Final = re.compile(r">([^<>]+)<")
+CACHED_MARKUP_MAX: Final = 8_000
+"""Length of the longest markup whose fields are cached. A typical pacs.008 has 1,500 characters."""
+
+
+class _PartyFields(NamedTuple):
+    """The indexes of a party's texts in its document. Index 0 is the empty text."""
+
+    role: str
+    is_bank: bool
+    values: tuple[int, ...]
+    """The name, BIC, LEI, birth date, IBAN and account number, and then the BIC, clearing system
+    and member id of the party's bank.
+    """
+    countries: list[int]
+    address_lines: list[int]
 
 
 def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
@@ -37,79 +59,80 @@ def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
 
     The message's free text, if it has any, follows as one party with the role `REMITTANCE_TEXT`.
     """
-    # Renaming the namespace declaration leaves the tags unqualified.
-    root = fromstring(canonical.replace(b" xmlns=", b" ns=", 1))  # noqa: S314  # the gateway wrote it, without a DTD
+    parts = _TEXT.split(canonical.decode())
+    texts = ["", *(map(unescape, parts[1::2]) if b"&" in canonical else parts[1::2])]
+    markup = "\0".join(parts[::2])
+    locate = _locate_cached if len(markup) <= CACHED_MARKUP_MAX else _locate_fields
+    party_fields, free_text = locate(markup)
     parties: dict[object, ScreenedParty] = {}
-    for parent in root.iter():
-        for element in parent:
-            if element.tag in _ROLES:
-                party = _parse_party(parent, element)
-                if party.name or party.identifiers:
-                    parties.setdefault((party.identity, party.identifiers, party.locations), party)
-    lines = (element.text or "" for element in root.iter() if element.tag in _FREE_TEXT)
-    if text := " ".join(lines).strip():
+    for fields in party_fields:
+        party = _build_party(fields, texts)
+        if party.name or party.identifiers:
+            parties.setdefault((party.identity, party.identifiers, party.locations), party)
+    if text := " ".join([texts[index] for index in free_text]).strip():
         parties[REMITTANCE_TEXT] = ScreenedParty(text, REMITTANCE_TEXT)
     return tuple(parties.values())
 
 
-def _parse_party(parent: Element, element: Element) -> ScreenedParty:
-    texts = _index_texts(element)
-    name = texts.get("Nm", "")
-    bic = _get_bic(texts)
-    lei = texts.get("LEI", "")
-    account = parent.find(f"{element.tag}Acct")
-    iban = mark = ""
-    if account is not None:
-        iban = _index_texts(account).get("IBAN", "")
-        number = account.findtext("Id/Othr/Id")
-        if iban:
-            mark = iban_identifier(iban)
-        elif number and (code := _parse_bank_code(parent.find(f"{element.tag}Agt"))):
-            mark = account_number_identifier(code, number)
-    is_bank = next(element.iter("FinInstnId"), None) is not None
-    if (bic or lei) and (is_bank or not (name or mark)):
+def _build_party(fields: _PartyFields, texts: list[str]) -> ScreenedParty:
+    values = [texts[index] for index in fields.values]
+    name, bic, lei, birth_date, iban, number, bank_bic, system, member = values
+    mark = ""
+    if iban:
+        mark = iban_identifier(iban)
+    elif number and (bank_bic or (system and member)):  # like `data_subjects.bank_identifier`
+        mark = account_number_identifier(bank_bic or f"{system}/{member}", number)
+    if (bic or lei) and (fields.is_bank or not (name or mark)):
         mark = bic_identifier(bic or lei)
-    identifiers = tuple(filter(None, (iban, bic, lei)))
-    return ScreenedParty(
-        name,
-        _ROLES[element.tag],
-        mark,
-        identifiers,
-        texts.get("BirthDt", ""),
-        locations=_parse_locations(element, iban, bic),
+    countries = {iban[:2], bic[4:6], *[texts[index] for index in fields.countries]}
+    for index in fields.address_lines:  # pain.001.001.03 allows an address without `Ctry`
+        parts = texts[index], texts[index].rpartition(",")[2]
+        countries.update(find_country_code(part) or "" for part in parts if len(part.strip()) > 2)
+    identifiers, locations = tuple(filter(None, (iban, bic, lei))), tuple(sorted(countries - {""}))
+    return ScreenedParty(name, fields.role, mark, identifiers, birth_date, locations=locations)
+
+
+def _locate_fields(markup: str) -> tuple[list[_PartyFields], list[int]]:
+    """Return the fields of each party and the free text, for markup with NUL in place of texts."""
+    # Renaming the namespace declaration leaves the tags unqualified.
+    first, *others = markup.replace(" xmlns=", " ns=", 1).split("\0")
+    numbered = "".join(f">{index}<{part}" for index, part in enumerate(others, 1))
+    root = fromstring(first + numbered)  # noqa: S314  # the gateway wrote it, without a DTD
+    parties = [
+        _locate_party(parent, element)
+        for parent in root.iter()
+        for element in parent
+        if element.tag in _ROLES
+    ]
+    return parties, _list_indexes(root, *_FREE_TEXT)
+
+
+_locate_cached: Final = lru_cache(maxsize=128)(_locate_fields)
+
+
+def _locate_party(parent: Element, party: Element) -> _PartyFields:
+    account, bank = parent.find(f"{party.tag}Acct"), parent.find(f"{party.tag}Agt")
+    values = (
+        _find_index(party, "Nm"),
+        _find_index(party, *_BICS),
+        _find_index(party, "LEI"),
+        _find_index(party, "BirthDt"),
+        _find_index(account, "IBAN"),
+        0 if account is None else int(account.findtext("Id/Othr/Id") or 0),
+        _find_index(bank, *_BICS),
+        0 if bank is None else int(bank.findtext(".//ClrSysId/*") or 0),
+        _find_index(bank, "MmbId"),
     )
+    is_bank = party.find(".//FinInstnId") is not None
+    countries, lines = _list_indexes(party, "Ctry", "CtryOfRes"), _list_indexes(party, "AdrLine")
+    return _PartyFields(_ROLES[party.tag], is_bank, values, countries, lines)
 
 
-def _parse_locations(element: Element, iban: str, bic: str) -> tuple[str, ...]:
-    """Return the countries of a party's addresses, residence, IBAN and BIC."""
-    countries = {iban[:2], bic[4:6]}
-    for child in element.iter():
-        if child.tag in ("Ctry", "CtryOfRes"):
-            countries.add(child.text or "")
-        elif child.tag == "AdrLine":  # pain.001.001.03 allows an address without `Ctry`
-            line = child.text or ""
-            parts = line, line.rpartition(",")[2]
-            countries.update(
-                find_country_code(part) or "" for part in parts if len(part.strip()) > 2
-            )
-    return tuple(sorted(countries - {""}))
+def _find_index(element: Element | None, *tags: str) -> int:
+    """Return the first text of the first of these tags that has one within an element."""
+    matches = () if element is None else (child for tag in tags for child in element.iter(tag))
+    return next((int(child.text) for child in matches if child.text), 0)
 
 
-def _parse_bank_code(agent: Element | None) -> str:
-    """Return a bank's BIC or clearing system member id, like `data_subjects.bank_identifier`."""
-    if agent is None:
-        return ""
-    texts = _index_texts(agent)
-    if bic := _get_bic(texts):
-        return bic
-    system, member = agent.findtext(".//ClrSysId/*"), texts.get("MmbId")
-    return f"{system}/{member}" if system and member else ""
-
-
-def _index_texts(element: Element) -> dict[str, str]:
-    """Return the first text of each tag within an element."""
-    return {child.tag: child.text for child in reversed([*element.iter()]) if child.text}
-
-
-def _get_bic(texts: dict[str, str]) -> str:
-    return next(filter(None, map(texts.get, _BICS)), "")
+def _list_indexes(element: Element, *tags: str) -> list[int]:
+    return [int(child.text or 0) for child in element.iter() if child.tag in tags]

@@ -63,7 +63,7 @@ class MessageScreening:
         now_ms: Callable[[], int],
         holds_back_hits: bool = False,
     ) -> None:
-        self.gate = DeliveryGate(database, vault, bank, holds_back_hits)
+        self.gate = DeliveryGate(vault, bank, holds_back_hits)
         self._holds_back_hits = holds_back_hits
         self._database = database
         self._vault = vault

@@ -9,8 +9,7 @@ from enum import IntEnum
 from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
-from sqlalchemy import ColumnElement, Connection, delete, insert, select, update
-from sqlalchemy import Row as SqlRow
+from sqlalchemy import ColumnElement, Connection, bindparam, delete, insert, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import Message
@@ -31,14 +30,14 @@ from tallystick.services.iso.store.search_tokens import (
     SearchTokens,
     compute_search_tokens,
 )
-from tallystick.services.iso.store.stored_messages import decode_content
+from tallystick.services.iso.store.stored_messages import decode_content, split_subject_ids
+from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.tables import link_records, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 PURPOSE: Final = "passed message"
 KIND: Final = "passed"
 """The record kind of the links between these messages and their data subjects."""
-PERSON_BYTES: Final = 16
 KEYS_PER_QUERY_MAX: Final = 500
 """Maximum number of keys in one SQL condition."""
 
@@ -49,6 +48,22 @@ _PLAINTEXT: Final = msgpack.Decoder(tuple[bytes, bytes])
 """Decodes a row's plaintext: the message in wire format and, for a received payment, its packed
 content, which avoids parsing the XML again.
 """
+
+ROWS: Final = select(*PASSED.c["key", "root", "people", "sealed", "word", "until_ms", "state"])
+"""Selects what `decode_row` needs."""
+_HAS_KEY: Final = PASSED.c.key.in_(KEY_LIST)
+_IS_OPEN: Final = PASSED.c.until_ms.is_not(None)
+_FETCH: Final = ROWS.where(_HAS_KEY)
+_INSERT: Final = insert(PASSED)
+_LOCK: Final = select(PASSED.c.key, PASSED.c.state).where(_IS_OPEN, _HAS_KEY).with_for_update()
+_UPDATE: Final = update(PASSED).where(_IS_OPEN, _HAS_KEY)
+_OVERFLOW: Final = (
+    select(PASSED.c.key)
+    .where(_IS_OPEN, PASSED.c.key.between(bindparam("first"), bindparam("last")))
+    .order_by(PASSED.c.key)
+    .offset(bindparam("skipped"))
+    .limit(1)
+)
 
 
 class Side(IntEnum):
@@ -181,7 +196,7 @@ def insert_rows(connection: Connection, rows: Sequence[Row]) -> dict[Key, Row]:
         }
         for row in new_rows
     ]
-    connection.execute(insert(PASSED), values)
+    connection.execute(_INSERT, values)
     link_records(
         connection, KIND, [(person, row.key.raw) for row in new_rows for person in row.people]
     )
@@ -203,12 +218,8 @@ def upsert_rows(connection: Connection, rows: Sequence[Row]) -> None:
 
 def fetch_rows(connection: Connection, keys: Sequence[Key]) -> dict[Key, Row]:
     """Return the existing rows for these keys."""
-    rows = {}
-    for chunk in _chunk_keys(keys):
-        for db_row in connection.execute(select(PASSED).where(PASSED.c.key.in_(chunk))):
-            row = decode_row(db_row)
-            rows[row.key] = row
-    return rows
+    chunks = (connection.execute(_FETCH, {"keys": chunk}).all() for chunk in _chunk_keys(keys))
+    return {row.key: row for chunk in chunks for row in map(decode_row, chunk)}
 
 
 def existing_keys(connection: Connection, keys: Sequence[Key]) -> set[Key]:
@@ -220,19 +231,12 @@ def existing_keys(connection: Connection, keys: Sequence[Key]) -> set[Key]:
     }
 
 
-def decode_row(row: SqlRow[Any]) -> Row:
-    """Convert a database row to a `Row`."""
-    people = row.people
-    ids = [people[offset : offset + PERSON_BYTES] for offset in range(0, len(people), PERSON_BYTES)]
-    return Row(
-        decode_key(row.key),
-        row.root,
-        tuple(map(PersonId, ids)),
-        row.sealed,
-        _ACKNOWLEDGEMENT.decode_trusted(row.word),
-        row.until_ms,
-        State(row.state),
-    )
+def decode_row(row: Sequence[Any]) -> Row:
+    """Convert a database row that starts with the columns of `ROWS`."""
+    key, root, people, sealed, word, until_ms, state = row[:7]
+    word = _ACKNOWLEDGEMENT.decode_trusted(word)
+    subjects = split_subject_ids(people)
+    return Row(decode_key(key), root, subjects, sealed, word, until_ms, State(state))
 
 
 def decrypt_messages(vault: Vault, rows: Sequence[Row]) -> list[AnnouncedPayment | Notice | None]:
@@ -271,9 +275,10 @@ def _decrypt_rows(
 
 def extend_deadlines(connection: Connection, rows: Sequence[Row]) -> None:
     """Extend the settlement deadline of each stored message if the given copy has a later one."""
-    for row in rows:
-        conditions = PASSED.c.key == row.key.raw, PASSED.c.until_ms < row.until_ms
-        connection.execute(update(PASSED).where(*conditions).values(until_ms=row.until_ms))
+    if values := [{"raw": row.key.raw, "later_ms": row.until_ms} for row in rows]:
+        conditions = PASSED.c.key == bindparam("raw"), PASSED.c.until_ms < bindparam("later_ms")
+        statement = update(PASSED).where(*conditions).values(until_ms=bindparam("later_ms"))
+        connection.execute(statement, values)
 
 
 def extend_deadlines_to(connection: Connection, keys: Sequence[Key], until_ms: int) -> None:
@@ -285,11 +290,10 @@ def extend_deadlines_to(connection: Connection, keys: Sequence[Key], until_ms: i
 
 def lock_states(connection: Connection, keys: Sequence[Key]) -> dict[Key, State]:
     """Lock those of these messages that still await delivery, and return their states."""
-    query = select(PASSED.c.key, PASSED.c.state).where(PASSED.c.until_ms.is_not(None))
     return {
-        decode_key(row.key): State(row.state)
+        decode_key(key): State(state)
         for chunk in _chunk_keys(keys)
-        for row in connection.execute(query.where(PASSED.c.key.in_(chunk)).with_for_update())
+        for key, state in connection.execute(_LOCK, {"keys": chunk}).all()
     }
 
 
@@ -298,14 +302,13 @@ def mark_queued(connection: Connection, keys: Sequence[Key]) -> None:
     _update_rows(connection, keys, state=int(State.QUEUED))
 
 
-def mark_screened(connection: Connection, keys: Sequence[Key]) -> None:
-    """Record that these received messages are clear under the lists in force."""
-    _update_rows(connection, keys, screened_ms=unix_ms())
-
-
-def mark_delivered(connection: Connection, keys: Sequence[Key]) -> None:
-    """Record that these messages have been delivered to the bank's payment hub."""
-    _update_rows(connection, keys, state=int(State.ENDED), until_ms=None, delivered_ms=unix_ms())
+def mark_delivered(connection: Connection, keys: Sequence[Key], *, is_screened: bool) -> None:
+    """Record that these messages have been delivered to the bank's payment hub, and whether they
+    are clear under the lists in force.
+    """
+    now_ms = unix_ms()
+    times = {"delivered_ms": now_ms, "screened_ms": now_ms if is_screened else None}
+    _update_rows(connection, keys, state=int(State.ENDED), until_ms=None, **times)
 
 
 def mark_disputed(connection: Connection, keys: Sequence[Key]) -> None:
@@ -334,20 +337,15 @@ def mark_returned(connection: Connection, keys: Sequence[Key]) -> None:
 
 def _update_rows(connection: Connection, keys: Sequence[Key], **values: int | None) -> None:
     """Update the messages that still await delivery. Another instance may have ended the others."""
-    statement = update(PASSED).where(PASSED.c.until_ms.is_not(None)).values(**values)
     for chunk in _chunk_keys(keys):
-        connection.execute(statement.where(PASSED.c.key.in_(chunk)))
+        connection.execute(_UPDATE, {"keys": chunk, **values})
 
 
 def is_backlog_full(connection: Connection, bank: int) -> bool:
     """Return whether more than `bounds.WAITING_MAX` messages from a bank await their payments."""
-    first_key = Key(Side.GOT, bank, b"").raw
-    last_key = Key(Side.GOT, bank, b"\xff" * 33).raw
-    waiting = select(PASSED.c.key).where(
-        PASSED.c.until_ms.is_not(None), PASSED.c.key.between(first_key, last_key)
-    )
-    overflow = waiting.order_by(PASSED.c.key).offset(bounds.WAITING_MAX).limit(1)
-    return connection.execute(overflow).first() is not None
+    first, last = Key(Side.GOT, bank, b"").raw, Key(Side.GOT, bank, b"\xff" * 33).raw
+    parameters = {"first": first, "last": last, "skipped": bounds.WAITING_MAX}
+    return connection.scalar(_OVERFLOW, parameters) is not None
 
 
 def delete_expired(

@@ -6,16 +6,16 @@ commit their numbers out of order.
 
 from collections.abc import Collection, Iterable, Sequence
 from itertools import accumulate
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, delete, exists, func, select, update
+from sqlalchemy import Connection, Executable, bindparam, delete, exists, func, select, update
 from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.services.books.database.store import payment_traces
 from tallystick.services.iso.store.interbank_store import State, decode_key
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.tables import MESSAGES, OUTBOX
-from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.person_keys import KEY_LIST, batched
 
 Kind = Literal["out", "received", "booked"]
 """Responses, messages from other banks, and notifications. Each is also the name of a folder."""
@@ -23,6 +23,30 @@ KINDS: Final[tuple[Kind, ...]] = ("out", "received", "booked")
 
 BOOKINGS_MAX: Final = 5_000
 """Number of booked entries after which no further message is loaded at the same time."""
+
+_UPSERT_BY_DIALECT: Final = {
+    dialect: statement.on_conflict_do_update(
+        index_elements=["id"],
+        set_={
+            name: statement.excluded[name] for name in ("source", "sealed", "due_ms", "staged_in")
+        },
+    )
+    for dialect, statement in (
+        ("sqlite", sqlite.insert(OUTBOX)),
+        ("postgresql", postgresql.insert(OUTBOX)),
+    )
+}
+_ENTRIES: Final = select(OUTBOX).order_by(OUTBOX.c.number)
+_DUE: Final = _ENTRIES.where(
+    OUTBOX.c.kind.in_(KEY_LIST), OUTBOX.c.due_ms <= bindparam("now_ms")
+).limit(bindparam("count"))
+_OVERFLOW: Final = (
+    select(OUTBOX.c.number).filter_by(kind=bindparam("kind")).offset(bindparam("count")).limit(1)
+)
+_IS_UNOFFERED: Final = exists().where(
+    PASSED.c.key == OUTBOX.c.source, PASSED.c.state == int(State.QUEUED)
+)
+_DELETE: Final = delete(OUTBOX).where(~_IS_UNOFFERED, OUTBOX.c.id.in_(KEY_LIST))
 
 
 class OutboxEntry(NamedTuple):
@@ -78,21 +102,15 @@ def add_entries(
         for entry in entries
     }
     if rows:
-        dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
-        statement = dialect.insert(OUTBOX)
-        changes = {
-            name: statement.excluded[name] for name in ("source", "sealed", "due_ms", "staged_in")
-        }
-        upsert = statement.on_conflict_do_update(index_elements=["id"], set_=changes)
-        connection.execute(upsert, list(rows.values()))
+        connection.execute(_UPSERT_BY_DIALECT[connection.dialect.name], list(rows.values()))
 
 
 def list_due_entries(
     connection: Connection, kinds: Collection[Kind], now_ms: int, limit: int, claim_ms: int = 0
 ) -> list[OutboxEntry]:
     """Return the oldest unclaimed entries. With `claim_ms`, hide them for that long."""
-    conditions = OUTBOX.c.kind.in_(kinds), OUTBOX.c.due_ms <= now_ms
-    entries = _read_entries(connection, *conditions, limit=limit, should_lock=claim_ms > 0)
+    query = _DUE.with_for_update(skip_locked=True) if claim_ms else _DUE
+    entries = _read_entries(connection, query, keys=list(kinds), now_ms=now_ms, count=limit)
     totals = accumulate((entry.bookings for entry in entries), initial=0)
     entries = [entry for entry, total in zip(entries, totals, strict=False) if total < BOOKINGS_MAX]
     if claim_ms and entries:
@@ -107,27 +125,20 @@ def postpone_entries(connection: Connection, ids: Sequence[str], due_ms: int) ->
 
 def list_staged_entries(connection: Connection, kind: Kind, folder_id: str) -> list[OutboxEntry]:
     """Return the entries whose files were staged in this folder."""
-    return _read_entries(connection, OUTBOX.c.kind == kind, OUTBOX.c.staged_in == folder_id)
+    return _read_entries(connection, _ENTRIES.filter_by(kind=kind, staged_in=folder_id))
 
 
 def lock_entries(connection: Connection, entries: Sequence[OutboxEntry]) -> list[OutboxEntry]:
     """Lock and return those of up to 500 entries that remain and that no other transaction has."""
-    ids = [entry.id for entry in entries]
-    return _read_entries(connection, OUTBOX.c.id.in_(ids), should_lock=True)
+    query = _ENTRIES.where(OUTBOX.c.id.in_([entry.id for entry in entries]))
+    return _read_entries(connection, query.with_for_update(skip_locked=True))
 
 
 def delete_entries(connection: Connection, ids: Iterable[str]) -> int:
     """Delete entries and return their count. An incoming message that has not been offered stays,
     for example after a restore.
     """
-    is_unoffered = exists().where(
-        PASSED.c.key == OUTBOX.c.source, PASSED.c.state == int(State.QUEUED)
-    )
-    statement = delete(OUTBOX).where(~is_unoffered)
-    return sum(
-        connection.execute(statement.where(OUTBOX.c.id.in_(batch))).rowcount
-        for batch in batched(ids)
-    )
+    return sum(connection.execute(_DELETE, {"keys": batch}).rowcount for batch in batched(ids))
 
 
 def find_traces(
@@ -154,8 +165,7 @@ def find_traces(
 
 def has_more_entries_than(connection: Connection, count: int, kind: Kind) -> bool:
     """Return whether more than `count` entries of a kind are unacknowledged."""
-    query = select(OUTBOX.c.number).filter_by(kind=kind).offset(count).limit(1)
-    return connection.scalar(query) is not None
+    return connection.scalar(_OVERFLOW, {"kind": kind, "count": count}) is not None
 
 
 def read_backlog(connection: Connection) -> tuple[int, int | None]:
@@ -164,17 +174,10 @@ def read_backlog(connection: Connection) -> tuple[int, int | None]:
     return row[0], row[1]
 
 
-def _read_entries(
-    connection: Connection,
-    *conditions: ColumnElement[bool],
-    limit: int | None = None,
-    should_lock: bool = False,
-) -> list[OutboxEntry]:
-    query = select(OUTBOX).where(*conditions).order_by(OUTBOX.c.number).limit(limit)
-    rows = connection.execute(query.with_for_update(skip_locked=True) if should_lock else query)
+def _read_entries(connection: Connection, query: Executable, **values: Any) -> list[OutboxEntry]:
     return [
         OutboxEntry(
             row.kind, row.id.partition("/")[2], row.source, row.sealed, row.added_ms, row.staged_in
         )
-        for row in rows
+        for row in connection.execute(query, values)
     ]

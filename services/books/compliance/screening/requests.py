@@ -25,6 +25,8 @@ FOREVER_MS: Final = 2**62
 _INBOUND: Final = b"i"
 _PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
 _BY_KEYS: Final = select(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
+_INSERT: Final = insert(REQUESTS)
+_DELETE: Final = delete(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
 _ANY_UNSCREENED: Final = (
     select(REQUESTS.c.until_ms).filter_by(is_screened=False, commitment=None).limit(1)
 )
@@ -102,7 +104,7 @@ def add_requests(
         }
         for request, ciphertext in zip(requests, ciphertexts, strict=True)
     ]
-    connection.execute(insert(REQUESTS), rows)
+    connection.execute(_INSERT, rows)
     link_records(
         connection,
         KIND,
@@ -190,7 +192,7 @@ def delete_expired_requests(connection: Connection, now_ms: int) -> None:
 def delete_requests(connection: Connection, keys: Sequence[bytes]) -> None:
     """Delete requests and their links to data subjects."""
     for batch in batched(keys):
-        connection.execute(delete(REQUESTS).where(REQUESTS.c.key.in_(batch)))
+        connection.execute(_DELETE, {"keys": batch})
     unlink_records(connection, KIND, keys)
 
 

@@ -54,6 +54,10 @@ Index("customer_payments_person", _COLUMNS.person, _COLUMNS.time_ms)
 Index("customer_payments_account", _COLUMNS.account, _COLUMNS.time_ms)
 
 _BY_IDS: Final = select(CUSTOMER_PAYMENTS).where(_COLUMNS.id.in_(bindparam("ids", expanding=True)))
+_INSERT_BY_DIALECT: Final = {
+    "sqlite": sqlite.insert(CUSTOMER_PAYMENTS).on_conflict_do_nothing(),
+    "postgresql": postgresql.insert(CUSTOMER_PAYMENTS).on_conflict_do_nothing(),
+}
 
 
 class CustomerName(NamedTuple):
@@ -99,9 +103,8 @@ class CustomerPayment(NamedTuple):
 
 def add_customer_payments(connection: Connection, payments: Sequence[CustomerPayment]) -> None:
     """Store those of these payments that have no row yet."""
-    dialect = postgresql if connection.dialect.name == "postgresql" else sqlite
     if rows := [payment._asdict() for payment in payments]:
-        connection.execute(dialect.insert(CUSTOMER_PAYMENTS).on_conflict_do_nothing(), rows)
+        connection.execute(_INSERT_BY_DIALECT[connection.dialect.name], rows)
 
 
 def load_customer_payments(

@@ -6,7 +6,9 @@ import asyncio
 import errno
 import os
 import shutil
+import sys
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -208,9 +210,43 @@ def test_many_responses_use_few_open_files(tmp_path, monkeypatch):
     monkeypatch.setattr(atomic_folder, "OPEN_FILES_MAX", 3)
     handles = set()
     monkeypatch.setattr(os, "fsync", handles.add)
+    monkeypatch.setattr(atomic_folder, "detect_file_system", lambda _: "fuse.s3fs")
     AtomicFolder(tmp_path).stage({f"{number}.xml": b"x" for number in range(20)})
     assert len(list(tmp_path.rglob("*.xml"))) == 20
     assert len(handles) < 10
+
+
+@pytest.mark.parametrize(
+    ("file_system", "release", "count", "syncs"),
+    [
+        ("ext4", "6.1.0-18", 20, ["syncfs of 20", "fsync"]),
+        ("xfs", "5.17.0", 8, ["syncfs of 8", "fsync"]),
+        ("ext4", "6.1.0-18", 7, ["fsync"] * 8),
+        ("ext4", "5.15.0-91", 20, ["fsync"] * 21),
+        ("overlay", "6.1.0-18", 20, ["fsync"] * 21),
+        (None, "23.1.0", 20, ["fsync"] * 21),
+    ],
+)
+def test_files_share_one_sync_only_where_that_is_durable(
+    tmp_path, monkeypatch, file_system, release, count, syncs
+):
+    def syncfs(_):
+        calls.append(f"syncfs of {sum(file.stat().st_size for file in tmp_path.rglob('*.xml'))}")
+
+    calls = []
+    monkeypatch.setattr(atomic_folder, "detect_file_system", lambda _: file_system)
+    monkeypatch.setattr(os, "uname", lambda: SimpleNamespace(release=release))
+    folder = AtomicFolder(tmp_path)
+    monkeypatch.setattr(atomic_folder, "_syncfs", syncfs)
+    monkeypatch.setattr(os, "fsync", lambda _: calls.append("fsync"))
+    folder.stage({f"{number}.xml": b"x" for number in range(count)})
+    assert calls == syncs
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has syncfs")
+def test_failed_syncfs_raises():
+    with pytest.raises(OSError, match="Bad file descriptor"):
+        atomic_folder._syncfs(-1)
 
 
 async def test_resent_message_replaces_its_corrupt_copy(bank):

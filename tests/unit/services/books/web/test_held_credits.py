@@ -1,5 +1,8 @@
 """An incoming payment with a sanctions hit stays blocked until officers release or return it."""
 
+import errno
+import json
+
 import pytest
 from sqlalchemy import delete
 
@@ -22,7 +25,8 @@ from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS,
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
-from tallystick.services.iso.delivery.inbound_delivery import to_outbox_entry
+from tallystick.services.iso.delivery import atomic_folder
+from tallystick.services.iso.delivery.inbound_delivery import RETRY_LOG_MS, to_outbox_entry
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.reports import notifications
 from tallystick.services.iso.screening.delivery_gate import find_withheld
@@ -148,6 +152,33 @@ def test_hit_is_held_back_and_blocked_until_it_is_cleared(gateway):
     gateway.bank.sign_in().send(path, action="reopen", text="News.")
     gateway.bank.decide(name, "confirm_hit")
     assert "still held back" in gateway.decide_payment(name, "return_payment").text
+
+
+def test_blocked_delivery_logs_a_hit_exactly_like_a_clear_message(gateway, monkeypatch, log_output):
+    def raise_no_space(_, name, __):
+        raise OSError(errno.ENOSPC, "No space left on device", name)
+
+    gateway.bank.import_name("Halvard Brenquist")
+    hit, clear = gateway.announce("Halvard Brenquist"), gateway.announce("Henrike Aldous")
+    gateway.scenario.seal("hit clear", hit.raw, clear.raw)
+    gateway.screen()
+    with monkeypatch.context() as patch:
+        patch.setattr(atomic_folder, "_write_file", raise_no_space)
+        for pause_ms in (0, 0, RETRY_LOG_MS):
+            gateway.ledger.now_ms += pause_ms
+            with pytest.raises(OSError, match="space") as error:
+                gateway.deliver()
+    assert clear.id.hex() not in str(error.value)
+
+    def read_lines(incoming):
+        lines = (line for line in log_output.getvalue().splitlines() if incoming.id.hex() in line)
+        own_fields = {"payment": "", "uetr": "", "timestamp": ""}
+        return [json.loads(line) | own_fields for line in lines]
+
+    assert [line["event"] for line in read_lines(clear)] == ["incoming message will be retried"] * 2
+    assert read_lines(hit) == read_lines(clear)
+    gateway.work()
+    assert (gateway.is_delivered(hit), gateway.is_delivered(clear)) == (False, True)
 
 
 def test_release_waits_for_a_new_list_and_keeps_the_block(gateway):

@@ -117,7 +117,7 @@ class GatewayHarness:
         clock = lambda: ledger.now_ms  # noqa: E731
         self.descriptors = DescriptorStore(self.database, digester, FakeRootKeys(ledger), clock)
         self.sender = InterbankSender(local_gateway, self.descriptors, self.database, self.vault)
-        gate = DeliveryGate(self.database, self.vault, self.bank, self.holds_back_hits)
+        gate = DeliveryGate(self.vault, self.bank, self.holds_back_hits)
         self.receiver = EnvelopeReceiver(
             local_gateway,
             self.descriptors,
@@ -125,9 +125,9 @@ class GatewayHarness:
             self.vault,
             self._look_up_accounts,
             self.sender,
+            gate,
             clock,
             on_stored=lambda: self.delivery.wake(),  # noqa: PLW0108  # it does not exist yet
-            gate=gate,
         )
         self.lost_messages = LostMessages(self.books, self.sender, self.bank, clock)
         self.outbox = Outbox(self.database, clock, self.folder)
@@ -137,8 +137,8 @@ class GatewayHarness:
             self.outbox,
             RespondingBank("BANKFRPPXXX", None, None, None),
             self.disputed.append,
+            gate,
             clock,
-            gate=gate,
         )
 
     async def _handle(self, request: web.Request) -> web.Response:
@@ -181,6 +181,11 @@ class GatewayHarness:
 
     async def index_and_deliver(self) -> int:
         """Index the test ledger's new blocks and deliver the messages that have arrived."""
+        await self.index()
+        await self.outbox.flush()
+        return await self.delivery.deliver_settled()
+
+    async def index(self) -> None:
         height, blocks = self._indexed_height, self.fake_ledger.blocks
         if blocks[height:]:
             checker = BlockRangeVerifier(self.fake_ledger.genesis, height, blocks[height - 1].link)
@@ -191,8 +196,6 @@ class GatewayHarness:
             written = await self.database.write(BlockWriter().write, blocks[height:])
             await self.database.write(store_ranges, ranges, written)
         self._indexed_height = len(blocks)
-        await self.outbox.flush()
-        return await self.delivery.deliver_settled()
 
     def received_files(self) -> list[bytes]:
         """Return the files delivered to the bank's own system."""

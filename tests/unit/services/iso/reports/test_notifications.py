@@ -2,6 +2,7 @@
 empties the directory.
 """
 
+import json
 import os
 import re
 import shutil
@@ -15,10 +16,11 @@ from lxml import etree
 
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
+from tallystick.services.books.database.gap_tables import Gap
 from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.iso.delivery.atomic_folder import STAGING_DIR, AtomicFolder
-from tallystick.services.iso.reports import notifications
+from tallystick.services.iso.reports import notifications, settled_lines
 from tallystick.services.iso.reports import outbox as notification_outbox
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.legacy_output import take_over_output
@@ -92,7 +94,7 @@ def test_crash_loses_no_notification_and_repeats_none_in_an_intact_folder(
 def test_fetched_notifications_equal_the_files_and_wait_for_a_slow_hub(
     populated_books, reporter, all_files, monkeypatch
 ):
-    monkeypatch.setattr(notifications, "LIMIT_MAX", 4)
+    monkeypatch.setattr(settled_lines, "PAGE_ROWS", 4)
     monkeypatch.setattr(notifications, "ENTRIES_PER_BATCH", 8)
     monkeypatch.setattr(notification_outbox, "UNACKNOWLEDGED_MAX", 3)
 
@@ -264,7 +266,7 @@ def test_groups_do_not_depend_on_batches_delivery_or_the_fetching_instance(
     expected = write_files(period)
     assert len(write_files(ALWAYS)) < len(expected) < len(all_files)
     assert list_entries_xml(expected) == list_entries_xml(all_files)
-    monkeypatch.setattr(notifications, "LIMIT_MAX", 3)
+    monkeypatch.setattr(settled_lines, "PAGE_ROWS", 3)
     monkeypatch.setattr(notifications, "ENTRIES_PER_BATCH", 2)
     monkeypatch.setattr(outbox_store, "BOOKINGS_MAX", 5)
     built, build = [], notifications.build_report_file
@@ -290,7 +292,7 @@ def test_groups_do_not_depend_on_batches_delivery_or_the_fetching_instance(
 def test_instances_with_different_settings_notify_each_entry_once(
     populated_books, reporter, all_files, tmp_path, monkeypatch
 ):
-    monkeypatch.setattr(notifications, "LIMIT_MAX", 3)
+    monkeypatch.setattr(settled_lines, "PAGE_ROWS", 3)
     monkeypatch.setattr(notifications, "ENTRIES_PER_BATCH", 2)
 
     async def alternate():
@@ -359,3 +361,49 @@ def test_fetch_loads_current_details_of_the_notified_accounts_only(
     accounts = {account for _, account, *_ in build_statement_scenario().bookings}
     groups = b"".join(populated_books.run(compare(account)) for account in accounts)
     assert UNAPPLIED_NOTE.encode() in groups
+
+
+@pytest.mark.parametrize("change", ["gap", "accepted gap", "fewer entries"])
+def test_notification_that_a_rebuild_does_not_reproduce_is_never_lost_silently(
+    populated_books, reporter, write_files, monkeypatch, log_output, change
+):
+    """The books service has rebuilt its tables since the notification entered the outbox."""
+    files = write_files(ALWAYS)
+    name = next(name for name in sorted(files) if "-n" in name)
+    place, id_ = notification_outbox.parse_place(name), f"booked/{name.removesuffix('.xml')}"
+    gap = Gap(place.height, place.height, 0, 0, 0, is_accepted=change == "accepted gap")
+    rebuild = notifications.Notifier._rebuild_notifications
+    build_lines = settled_lines.build_history_lines
+
+    def lacks(row):
+        is_in_block = decode_position(row.position).height == place.height
+        return is_in_block and ("gap" in change or row.position > place.position)
+
+    def fetch(now_ms):
+        _, outbox = populated_books.run(open_notifier(reporter, None, is_new=False, now_ms=now_ms))
+        contents = populated_books.run(outbox.fetch(None, 500))
+        return {entry.file_name: content for entry, content in contents.items()}
+
+    notifier, _ = populated_books.run(
+        open_notifier(reporter, None, begin=START_POSITION, days=ALWAYS)
+    )
+    populated_books.run(notifier.run(once=True))
+    with monkeypatch.context() as patch:
+        patch.setattr(
+            settled_lines,
+            "build_history_lines",
+            lambda *args: build_lines(*args[:2], [row for row in args[2] if not lacks(row)]),
+        )
+        patch.setattr(
+            notifications.Notifier,
+            "_rebuild_notifications",
+            lambda self, snapshot, entries: rebuild(self, replace(snapshot, gaps=[gap]), entries),
+        )
+        fetched = fetch(1)
+    lines = [json.loads(line) for line in log_output.getvalue().splitlines() if id_ in line]
+    assert [line["level"] for line in lines] == ["error"]
+    if change == "fewer entries":
+        assert 0 < fetched[name].count(b"<Ntry>") < files[name].count(b"<Ntry>")
+    else:
+        assert name not in fetched
+    assert fetch(60_000).get(name) == (None if gap.is_accepted else files[name])

@@ -1,0 +1,63 @@
+"""Reads the settled entries of all of a bank's accounts, with statements that are built once.
+
+This is `queries.payments.list_entries` without filters, for a reader that follows every block.
+"""
+
+from typing import Final
+
+from sqlalchemy import Executable, Table, bindparam, select, union_all
+
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.shard_access import require_viewer_on_shard
+from tallystick.services.books.database.view_models import Line
+from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.index_ranges import (
+    PAYEE,
+    PAYER,
+    bank_condition,
+    payment_side_index_range,
+    settled_condition,
+)
+from tallystick.services.books.queries.row_mapping import build_history_lines
+
+PAGE_ROWS: Final = 1_000
+"""Number of the ledger's rows, of any bank and kind, after which a page ends."""
+
+
+class SettledLines:
+    """Reads the lines that one bank's viewer may see."""
+
+    def __init__(self) -> None:
+        self._statements: dict[Table, tuple[Executable, Executable]] = {}
+
+    def read_page(
+        self, snapshot: ReadSnapshot, viewer: Viewer, first: int, last: int
+    ) -> tuple[tuple[Line, ...], int]:
+        """Return the lines from position `first` on, and the position up to which they are
+        complete, which is at most `last`.
+        """
+        require_viewer_on_shard(snapshot, viewer)
+        connection, payments = snapshot.connection, snapshot.tables.payments
+        if (statements := self._statements.get(payments)) is None:
+            statements = _build_statements(snapshot, viewer.bank or 0)
+            self._statements = {payments: statements}
+        span = {"first": first, "last": last}
+        end = span["last"] = connection.scalar(statements[0], span) or last
+        rows = connection.execute(statements[1], span).all()
+        return build_history_lines(snapshot, viewer, rows) if rows else (), end
+
+
+def _build_statements(snapshot: ReadSnapshot, bank: int) -> tuple[Executable, Executable]:
+    """Build the queries for the end of a page and for its rows."""
+    payments = snapshot.tables.payments.c
+    in_span = payments.position.between(bindparam("first"), bindparam("last"))
+    positions = select(payments.position).where(in_span).order_by(payments.position)
+    sides = []
+    for side, account in (PAYER, payments.payer), (PAYEE, payments.payee):
+        conditions = in_span, settled_condition(snapshot), bank_condition(snapshot, account, bank)
+        sides.append(payment_side_index_range(snapshot, side, (), conditions).statement)
+    rows = union_all(*sides).subquery()
+    return (
+        positions.offset(PAGE_ROWS - 1).limit(1),
+        select(rows).order_by(rows.c.position, rows.c.leg, rows.c.side),
+    )
