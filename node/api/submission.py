@@ -99,7 +99,8 @@ _encode = msgspec.msgpack.Encoder().encode
         "batches": (
             '"each" (default): include `holders` and `siblings` in every accepted result. "once": '
             "list each batch once, under `batches`."
-        )
+        ),
+        "bulk": "If present, a single transaction is logged like a bulk request: without its outcome.",
     },
     media_types=("application/json", "application/msgpack"),
     refusals=(
@@ -222,7 +223,7 @@ async def _handle_json_submission(
         results.append(result)
         if number % RESULTS_PER_ITERATION == 0:
             await asyncio.sleep(0)  # let other tasks run
-    if len(answers) == 1:
+    if len(answers) == 1 and "bulk" not in request.query:
         log_single_submission(principal.name, results[0])
     else:
         log_bulk_submission(principal.name, answers, counts)

@@ -2,7 +2,8 @@
 finds a customer's payment.
 
 A single transaction is logged with its account, id and outcome. A batch is logged with counts per
-state and the block heights.
+state and the block heights. So are a batch's individual retries: a gateway reports a payment with a
+sanctions hit as pending, and its outcome here would reveal the hit.
 """
 
 from collections.abc import Sequence

@@ -54,6 +54,18 @@ def test_refused_payment_is_logged_with_reason(
     assert (line["state"], line["reason"]) == ("refused", "FOREIGN_ACCOUNT")
 
 
+def test_individual_retry_of_bulk_submission_is_logged_without_outcome(
+    harness: NodeApiHarness, log_output: io.StringIO
+) -> None:
+    headers = {"Content-Type": "application/json", "X-Request-Id": "file-2"}
+    body = json.dumps({"transactions": [harness.settled.hex()], "wait": "final"}).encode()
+    token = harness.issuer.token("submit", 2)
+    assert harness.edge.call("POST", "/v1/transactions?bulk", body, token, headers).status == 200
+    (line,) = find_log_lines(log_output, "file-2")
+    assert line["states"] == {"final": 1}
+    assert not {"outcome", "why", "id"} & line.keys()
+
+
 def test_malformed_request_is_logged(harness: NodeApiHarness, log_output: io.StringIO) -> None:
     headers = {"Content-Type": "application/json", "X-Request-Id": "order-3"}
     token = harness.issuer.token("submit", 2)

@@ -334,6 +334,7 @@ class BulkSubmission:
                 now_ms=self._now_ms,
                 sent_before=self._trackers[position].sent,
                 height_before=self._height_before,
+                is_part_of_bulk=True,
             )
             try:
                 outcome = await submission.run()

@@ -163,6 +163,7 @@ class RetryingSubmission:
         height_before: The height of a block that was certified before this call.
         fresh: Whether the bytes were signed for this call, so that no other party has them.
         merger: Merges attempts with those of concurrent calls. If None, each is sent alone.
+        is_part_of_bulk: Whether this continues a bulk submission, whose outcomes nodes do not log.
     """
 
     def __init__(
@@ -177,7 +178,9 @@ class RetryingSubmission:
         height_before: int = 0,
         fresh: bool = False,
         merger: SubmissionMerger | None = None,
+        is_part_of_bulk: bool = False,
     ) -> None:
+        self._path = "/v1/transactions?bulk" if is_part_of_bulk else "/v1/transactions"
         self._endpoints = endpoints
         self._checker = checker
         self._signed = signed
@@ -318,9 +321,7 @@ class RetryingSubmission:
             "timeout_ms": min(ATTEMPT_MS_MAX, int(attempt_s * 1_000)),
         }
         timeout_s = attempt_s + self._endpoints.patience.answer_s
-        post = partial(
-            self._endpoints.exchange, endpoint, "POST", "/v1/transactions", timeout_s=timeout_s
-        )
+        post = partial(self._endpoints.exchange, endpoint, "POST", self._path, timeout_s=timeout_s)
         if self._payee_credential:
             credentials = {attached_credential.FIELD: [self._payee_credential]}
             response = await post(body=msgspec.json.encode(fields | credentials))

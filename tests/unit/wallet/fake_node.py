@@ -265,6 +265,8 @@ class FakeNode:
     """Every raw transaction submitted, including duplicates."""
     tokens: list[str] = field(default_factory=list)
     request_ids: list[str] = field(default_factory=list)
+    submissions: list[tuple[str, str]] = field(default_factory=list)
+    """The content type and query string of every submission."""
     genesis_hash: bytes | None = None
     hides_absences: bool = False
     """If true, the node denies having any non-inclusion proof."""
@@ -327,6 +329,7 @@ class FakeNode:
     async def _handle_submit(self, request: web.Request) -> web.Response:
         self.tokens.append(request.headers.get("Authorization", ""))
         self.request_ids.append(request.headers.get("X-Request-Id", ""))
+        self.submissions.append((request.content_type, request.query_string))
         is_msgpack = request.content_type == "application/msgpack"
         body = await request.read()
         if is_msgpack:

@@ -50,6 +50,19 @@ async def test_bulk_payments_share_request_id(fake_cluster: FakeCluster) -> None
     assert outcomes[0].request_id
 
 
+async def test_individual_retries_of_bulk_submission_are_marked(fake_cluster: FakeCluster) -> None:
+    """Otherwise the node would log their outcomes, which can reveal a sanctions hit."""
+
+    def settle_only_json(node, transactions):
+        is_json = node.submissions[-1][0] == "application/json"
+        return settle_all(node, transactions) if is_json else [{"state": "received"}]
+
+    wallet = await fake_cluster.start(settle_only_json)
+    (outcome,) = await wallet.submit_many([wallet.sign(make_transfer(wallet, fake_cluster))])
+    assert isinstance(outcome, Settled)
+    assert fake_cluster.nodes[0].submissions[-1] == ("application/json", "bulk")
+
+
 @pytest.mark.parametrize("named", ["a b", "a\nb", "é", "a" * 65])
 def test_invalid_request_id_is_refused(named: str) -> None:
     with pytest.raises(ValueError, match="1 to 64"), request_id(named):
