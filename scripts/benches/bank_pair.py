@@ -1,23 +1,35 @@
 """The two set-ups in which `bench end-to-end` runs its banks, behind one description."""
 
 import argparse
+import tomllib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import permutations
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 from benches import screened_network
 from benches.payment_hubs import GatewayAddress
 from benches.screened_network import BANKS, LIST_FILE, BenchBank
 from localnet.consortium import Consortium
-from localnet.gateway import get_root_account, open_root_wallet
-from localnet.network import BOOKS, BUSY_S, LocalNetwork, ScriptError, read_command_line
+from localnet.gateway import format_toml, get_root_account, open_root_wallet
+from localnet.network import (
+    BOOKS,
+    BUSY_S,
+    LocalNetwork,
+    ScriptError,
+    find_free_ports,
+    get_first_port,
+    read_command_line,
+)
 from localnet.process_usage import list_children
 from localnet.production import PRUNING_VALIDITY_S, ProductionNetwork
 from localnet.production_bank import SERVICES
+from servers import postgres
+from servers.server_folder import ServerDirectory
 from tallystick.cli.bank.layout import HUB_TOKEN
 from tallystick.cli.controls.reports import STARTER_TEMPLATE
 
@@ -26,7 +38,8 @@ from tallystick.cli.controls.reports import STARTER_TEMPLATE
 class BankPair:
     """A paying and a receiving bank that are running."""
 
-    payer: GatewayAddress
+    payers: Sequence[GatewayAddress]
+    """The paying bank's gateways."""
     payee: GatewayAddress
     creditors: Sequence[str]
     """Names that resemble the listed ones, but are no hits."""
@@ -38,10 +51,13 @@ class BankPair:
 
 @contextmanager
 def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[BankPair]:
-    """Run banks that pay from their root accounts, with SQLite, on validators that do not prune."""
-    with screened_network.run_validators(folder, options.members, options.confidential) as network:
+    """Run banks that pay from their root accounts, on validators that do not prune."""
+    with (
+        _run_databases(BANKS if options.postgres else ()) as (urls, database_pids),
+        screened_network.run_validators(folder, options.members, options.confidential) as network,
+    ):
         creditors = screened_network.write_sanctions_list(folder, options.names, options.creditors)
-        banks = _start_minimal_banks(network)
+        banks = _start_minimal_banks(network, urls)
 
         def fetch_balance() -> int:
             with open_root_wallet(network, BANKS[1]) as wallet:
@@ -53,23 +69,53 @@ def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[Ban
             )
             for hub in (bank.gateway for bank in banks)
         )
+        others = (_add_gateway(banks[0], payer, n) for n in range(2, options.postgres + 1))
         yield BankPair(
-            payer,
+            [payer, *others],
             payee,
             creditors,
-            network.pids,
+            network.pids | database_pids,
             lambda: list(map(BenchBank.wait_for_fraud_service, banks)),
             fetch_balance,
         )
 
 
-def _start_minimal_banks(network: LocalNetwork) -> list[BenchBank]:
+@contextmanager
+def _run_databases(banks: Sequence[str]) -> Iterator[tuple[dict[str, str], dict[str, int]]]:
+    """Run a PostgreSQL server for each bank. Yield their URLs by bank, and their process ids."""
+    urls, pids = {}, {}
+    with TemporaryDirectory(prefix="tallystick-postgres-") as parent, ExitStack() as servers:
+        Path(parent).chmod(0o755)  # the server runs as another user
+        for bank in banks:
+            server = ServerDirectory(Path(parent, bank))
+            servers.callback(server.stop)
+            urls[bank] = postgres.start_primary(server, find_free_ports(1, get_first_port() + 500))
+            ((_, pids[f"{bank} PostgreSQL"]),) = server.iter_processes()
+        yield urls, pids
+
+
+def _add_gateway(bank: BenchBank, first: GatewayAddress, number: int) -> GatewayAddress:
+    """Start another instance of a bank's gateway, with its own folder and port."""
+    gateway = bank.gateway
+    port, folder = find_free_ports(1, bank.fraud_port + 1), gateway.folder / f"messages-{number}"
+    settings = tomllib.loads(gateway.config.read_text())
+    config = gateway.config.with_stem(f"iso-{number}")
+    config.write_text(
+        format_toml(settings | {"listen": f"127.0.0.1:{port}", "folder": folder.name})
+    )
+    bank.launch(f"gateway {number}", "iso", config)
+    process = gateway.network.running[f"{gateway.bank} gateway {number}"]
+    process.wait_ready(partial(replace(gateway, port=port).call, "GET", "/readyz"), BUSY_S)
+    return first._replace(folder=folder, port=port)
+
+
+def _start_minimal_banks(network: LocalNetwork, urls: Mapping[str, str]) -> list[BenchBank]:
     """Apply the starter limits, fund the payer, and start both banks' services."""
     with open_root_wallet(network, "central-bank") as governor:
         funding = governor.issue(get_root_account(network, BANKS[0]), "1000000.00", "EUR")
         if not (funding and governor.apply_change(STARTER_TEMPLATE)):
             raise ScriptError("the ledger rejected the funding or the starter limits")
-    banks = [BenchBank.create(network, name) for name in BANKS]
+    banks = [BenchBank.create(network, name, urls.get(name, "")) for name in BANKS]
     with ThreadPoolExecutor() as pool:
         list(pool.map(BenchBank.start_screening, banks))
     for bank, peer in permutations(banks, 2):
@@ -112,7 +158,7 @@ def run_production_banks(folder: Path, options: argparse.Namespace) -> Iterator[
             for bank in network.banks
         )
         pids, fetch_balance = _list_processes(network), network.bank_b.fetch_balance_minor
-        yield BankPair(payer, payee, creditors, pids, wait_for_fraud_services, fetch_balance)
+        yield BankPair([payer], payee, creditors, pids, wait_for_fraud_services, fetch_balance)
     finally:
         network.stop()
 

@@ -9,6 +9,10 @@ banks run and one after, because a shared machine's speed drifts.
 With --production, the banks are those of the production network: set up with `bank setup`, the
 payee on PostgreSQL and SoftHSM, and on validators that have pruned, which takes three minutes.
 
+With --postgres N, both banks use PostgreSQL, and the payer has N gateways.
+
+With --overload, the hub then posts five times the measured rate, and does not retry after a 429.
+
 With --tracing N, the banks run N times with tracing and N times without, at 1 % sampling, in turn.
 
 The run fails if a payment is lost, declined, reported twice or paid twice.
@@ -19,10 +23,12 @@ import asyncio
 import os
 import time
 from collections import defaultdict
+from collections.abc import Callable, Coroutine
+from functools import partial
 from itertools import cycle
 from pathlib import Path
 from statistics import fmean
-from typing import Any
+from typing import Any, TypeVar
 from unittest.mock import patch
 
 import uvloop
@@ -40,10 +46,13 @@ from localnet.process_usage import read_memory_mb
 from localnet.production import OPERATORS
 from servers.collector import run_collector
 
+T = TypeVar("T")
+
 CHANNELS = ("folder", "http")
 AMOUNT_MINOR = 125
 """The amount of each message that `build_transfer_xml` returns."""
 MEMORY_STEPS = 10
+OVERLOAD = 5
 SAMPLING = {"OTEL_TRACES_SAMPLER": "parentbased_traceidratio", "OTEL_TRACES_SAMPLER_ARG": "0.01"}
 SHARING = {"TALLYSTICK_TRACE_BANKS": "*", "TALLYSTICK_TRACE_VALIDATORS": "*"}
 
@@ -55,15 +64,31 @@ async def measure_rate(hubs: PaymentHubs, channel: str, count: int, in_flight: i
     return count / (time.monotonic() - started_s)
 
 
-async def measure_latencies(
-    hubs: PaymentHubs, channel: str, per_s: float, seconds: float
-) -> list[float]:
-    """Send payments at a fixed rate, regardless of the responses, and return their latencies."""
+async def send_at_rate(
+    send: Callable[[], Coroutine[object, object, T]], per_s: float, seconds: float
+) -> list[T]:
+    """Send payments at a fixed rate, regardless of the responses, and return the results."""
     started_s, tasks = time.monotonic(), []
     for number in range(max(1, int(per_s * seconds))):
         await asyncio.sleep(max(0.0, started_s + number / per_s - time.monotonic()))
-        tasks.append(asyncio.create_task(hubs.pay(channel)))
+        tasks.append(asyncio.create_task(send()))
     return await asyncio.gather(*tasks)
+
+
+async def measure_overload(hubs: PaymentHubs, capacity: float, seconds: float) -> dict[str, float]:
+    """Offer several times `capacity`. Return the share refused, and the rate ÷ `capacity`."""
+    started_s = time.monotonic()
+    results = await send_at_rate(hubs.offer, OVERLOAD * capacity, seconds)
+    per_s = sum(results) / (time.monotonic() - started_s)
+    return {"refused": round(1 - fmean(results), 2), "ratio": round(per_s / capacity, 2)}
+
+
+async def measure_idle_percent(banks: BankPair, seconds: float) -> float:
+    """Return the percentage of one core that the payee's services use without payments."""
+    pids = {name: pid for name, pid in banks.pids.items() if name.startswith(f"{BANKS[1]} ")}
+    before_s = sum(screened_network.read_cpu_s(pids).values())
+    await asyncio.sleep(seconds)
+    return round(100 * (sum(screened_network.read_cpu_s(pids).values()) - before_s) / seconds, 1)
 
 
 async def measure_channels(
@@ -86,14 +111,19 @@ async def measure_channels(
         per_s = await measure_rate(hubs, channel, options.payments, options.in_flight)
         await wait_until_idle()
         cpu_ms = screened_network.compute_cpu_ms(banks.pids, cpu_before_s, options.payments)
-        latencies_ms = await measure_latencies(hubs, channel, per_s / 2, options.seconds)
+        latencies_ms = await send_at_rate(partial(hubs.pay, channel), options.rate, options.seconds)
+        await wait_until_idle()
         results[channel] = {
             "per_s": round(per_s, 1),
             "p50_ms": round(percentile(latencies_ms, 50)),
             "p99_ms": round(percentile(latencies_ms, 99)),
             "connection_errors": hubs.connection_errors,
             "cpu_ms": cpu_ms,
+            "total_cpu_ms": round(sum(cpu_ms.values()), 2),
+            "idle_percent": await measure_idle_percent(banks, options.seconds / 2),
         }
+    if options.overload:
+        results["http"]["overload"] = await measure_overload(hubs, per_s, options.seconds)
         await wait_until_idle()
     return results
 
@@ -117,8 +147,8 @@ async def measure_memory(
 async def drive_hubs(banks: BankPair, options: argparse.Namespace) -> tuple[dict[str, Any], int]:
     """Run the measurement that the options select. Return it and the number of payments."""
     measure = measure_memory if options.memory else measure_channels
-    async with open_session(banks.payer) as session:
-        hubs = PaymentHubs(banks.payer, banks.payee, session, banks.creditors)
+    async with open_session(banks.payers[0]) as session:
+        hubs = PaymentHubs(banks.payers, banks.payee, session, banks.creditors)
         consumer = asyncio.create_task(hubs.consume_folders(options.timeout))
         measurement = asyncio.create_task(measure(hubs, banks, options))
         finished, unfinished = await asyncio.wait(
@@ -160,7 +190,7 @@ def measure_tracing(folder: Path, options: argparse.Namespace) -> dict[str, Any]
             os.environ["OTEL_EXPORTER_OTLP_ENDPOINT"] = url if mode == "on" else ""
             for channel, run in measure_banks(folder / str(number), options).items():
                 figures[f"{channel}, payments/s"][mode].append(run["per_s"])
-                figures[f"{channel}, CPU ms"][mode].append(round(sum(run["cpu_ms"].values()), 2))
+                figures[f"{channel}, CPU ms"][mode].append(run["total_cpu_ms"])
         if mode == "on" and not exports:
             raise ScriptError("no span was exported; install the extra `tracing`, or pay more")
     for runs in figures.values():
@@ -172,6 +202,7 @@ def run_benchmark(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     if options.tracing:
         return measure_tracing(folder, options)
     result = {"confidential": options.confidential, "production": options.production}
+    result |= {"postgres": options.postgres, "rate": options.rate}
     if options.memory:
         memory_mb = measure_banks(folder / "banks", options)
         return result | {"payments_per_round": options.payments, "memory_mb": memory_mb}
@@ -199,14 +230,19 @@ def build_table(result: dict[str, Any]) -> Table:
     rows = {
         "payments/s": "{per_s}",
         f"÷ plain rate of {result['plain_per_s']:,.0f}/s": "{ratio}",
-        "p50 at half the rate, ms": "{p50_ms}",
-        "p99 at half the rate, ms": "{p99_ms}",
+        f"p50 / p99 at {result['rate']}/s, ms": "{p50_ms} / {p99_ms}",
         "connection errors": "{connection_errors}",
+        "one idle bank, % of a core": "{idle_percent}",
+        "CPU ms per payment": "{total_cpu_ms}",
     }
     runs = {"by folder": result["channels"]["folder"], "over HTTP": result["channels"]["http"]}
     rows |= screened_network.list_cpu_rows(runs["by folder"])
     kind += " production" * result["production"]
-    return build_run_table(f"Single pacs.008 on {kind} network", runs, rows)
+    table = build_run_table(f"Single pacs.008 on {kind} network", runs, rows)
+    if overload := runs["over HTTP"].get("overload"):
+        table.add_row("overload: rate ÷ capacity", "", str(overload["ratio"]))
+        table.add_row("overload: share refused", "", str(overload["refused"]))
+    return table
 
 
 def parse_options(words: list[str]) -> argparse.Namespace:
@@ -214,17 +250,22 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_number("--payments", 5_000, "payments per channel, or per round of --memory", 1)
     parser.add_number("--in-flight", 2_000, "payments that are incomplete at one time", 1)
     parser.add_number("--seconds", 10, "duration of each latency measurement and the plain rate", 1)
+    parser.add_number("--rate", 50, "payments per second while latency is measured", 1)
     parser.add_number("--names", 40_000, "names on the sanctions list")
     parser.add_number("--creditors", 1_000, "distinct creditors", 1)
     parser.add_number("--members", 4, "validators", 1)
     parser.add_number("--timeout", 120, "seconds without progress after which a payment is lost")
     parser.add_flag("--confidential", "use operators and feed books")
     parser.add_flag("--production", "run the banks as the reference deployment")
+    parser.add_number("--postgres", 0, "use PostgreSQL, with this many gateways at the payer")
+    parser.add_flag("--overload", "also offer five times the measured rate")
     parser.add_flag("--memory", "measure the gateways' memory over ten rounds instead")
     parser.add_number("--tracing", 0, "measure the cost of tracing instead, in this many pairs")
     options = parser.parse_args(words)
     if options.production and options.members != len(OPERATORS):
         parser.error(f"the production network has {len(OPERATORS)} validators; omit --members")
+    if options.production and options.postgres:
+        parser.error("the production network has its own databases; omit --postgres")
     return options
 
 

@@ -4,7 +4,7 @@ import asyncio
 import re
 import time
 from collections.abc import Sequence
-from itertools import cycle
+from itertools import chain, cycle
 from pathlib import Path
 from typing import NamedTuple
 
@@ -34,6 +34,10 @@ class GatewayAddress(NamedTuple):
     certificate: Path
     token: str
 
+    @property
+    def url(self) -> str:
+        return f"https://127.0.0.1:{self.port}"
+
 
 def open_session(gateway: GatewayAddress) -> aiohttp.ClientSession:
     context = pinned_tls_context(gateway.certificate)
@@ -44,23 +48,22 @@ def open_session(gateway: GatewayAddress) -> aiohttp.ClientSession:
 
 
 class PaymentHubs:
-    """Sends messages to one gateway, and consumes the folders of both."""
+    """Sends messages to the payer's gateways in turn, and consumes both banks' folders."""
 
     def __init__(
         self,
-        payer: GatewayAddress,
+        payers: Sequence[GatewayAddress],
         payee: GatewayAddress,
         session: aiohttp.ClientSession,
         creditors: Sequence[str],
     ) -> None:
-        self._payer, self._session = payer, session
-        self._url = f"https://127.0.0.1:{payer.port}"
+        self._payers, self._session = cycle(payers), session
         self._creditors = cycle(enumerate(creditors))
         self._folders = {
-            STATUS: payer.folder / "out",
-            MESSAGE: payee.folder / "received",
-            DEBIT: payer.folder / "booked",
-            CREDIT: payee.folder / "booked",
+            STATUS: [payer.folder / "out" for payer in payers],
+            MESSAGE: [payee.folder / "received"],
+            DEBIT: [payer.folder / "booked" for payer in payers],
+            CREDIT: [payee.folder / "booked"],
         }
         self._expected: dict[tuple[str, str], asyncio.Future[None]] = {}
         """The files that have not appeared yet, by kind and UETR."""
@@ -72,7 +75,7 @@ class PaymentHubs:
         """Fill the connection pool while the gateway is idle, as the plain rate's client does."""
 
         async def open_connection() -> None:
-            async with self._session.get(f"{self._url}/healthz") as response:
+            async with self._session.get(f"{next(self._payers).url}/healthz") as response:
                 response.raise_for_status()
                 await response.read()
 
@@ -80,20 +83,40 @@ class PaymentHubs:
 
     async def pay(self, channel: str) -> float:
         """Send one payment, and return the milliseconds until it is complete."""
-        message = build_transfer_xml(*next(self._creditors)).encode()
-        uetr = _UETR.findall(message)[0].decode()
-        files = {kind: asyncio.Future[None]() for kind in self._folders}
-        self._expected |= {(kind, uetr): file for kind, file in files.items()}
-        self.sent += 1
+        message, uetr, files = self._prepare_payment()
         started_s = time.monotonic()
         if channel == "folder":
-            hand_in(self._payer.folder, f"{uetr}.xml", message)
+            hand_in(next(self._payers).folder, f"{uetr}.xml", message)
             await files[STATUS]
         else:
             async with self._request_slots:
                 await self._post_until_settled(message)
         await files[MESSAGE]
         return 1_000 * (time.monotonic() - started_s)
+
+    async def offer(self) -> bool:
+        """Post a payment, and wait until it is complete. Return False if it is refused with 429."""
+        message, uetr, files = self._prepare_payment()
+        url = f"{next(self._payers).url}/v1/iso20022"
+        async with self._session.post(url, data=message) as response:
+            content = await response.read()
+        if response.status == 429:
+            self.sent -= 1
+            for kind in files:
+                del self._expected[kind, uetr]
+            return False
+        is_settled(content)
+        await asyncio.gather(files[STATUS], files[MESSAGE])
+        return True
+
+    def _prepare_payment(self) -> tuple[bytes, str, dict[str, asyncio.Future[None]]]:
+        """Return a new message, its UETR, and the files that are expected for it."""
+        message = build_transfer_xml(*next(self._creditors)).encode()
+        uetr = _UETR.findall(message)[0].decode()
+        files = {kind: asyncio.Future[None]() for kind in self._folders}
+        self._expected |= {(kind, uetr): file for kind, file in files.items()}
+        self.sent += 1
+        return message, uetr, files
 
     async def consume_folders(self, timeout_s: float) -> None:
         """Read and delete the gateways' files until cancelled.
@@ -120,8 +143,8 @@ class PaymentHubs:
     def _consume_files(self) -> bool:
         """Consume the files that are there now, and return whether one of them was expected."""
         expected_count = len(self._expected)
-        for kind, folder in self._folders.items():
-            for content in take_files(folder):
+        for kind, folders in self._folders.items():
+            for content in chain.from_iterable(map(take_files, folders)):
                 if kind == STATUS and not is_settled(content):
                     continue
                 if match := _UETR.search(content):  # the entry for the payer's funding has none
@@ -132,7 +155,7 @@ class PaymentHubs:
         return len(self._expected) < expected_count
 
     async def _post_until_settled(self, message: bytes) -> None:
-        url = f"{self._url}/v1/iso20022"
+        url = f"{next(self._payers).url}/v1/iso20022"
         while True:
             try:
                 async with self._session.post(url, data=message) as response:

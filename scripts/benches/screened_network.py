@@ -84,10 +84,10 @@ class BenchBank:
     fraud_port: int = 0
 
     @classmethod
-    def create(cls, network: LocalNetwork, name: str) -> "BenchBank":
+    def create(cls, network: LocalNetwork, name: str, database: str = "") -> "BenchBank":
         """Write the bank's settings, and start its books service."""
         gateway = LocalGateway(network, name, books_template=network.folder / BANK_BOOKS / name)
-        gateway.create_config()
+        gateway.create_config(database)
         bank = cls(gateway)
         bank.launch("books", "books", gateway.books)
         return bank

@@ -81,9 +81,9 @@ class LocalGateway:
         """Return the path of the message directory `in`, `out` or `received`."""
         return self.folder / "messages" / name
 
-    def create_config(self) -> None:
+    def create_config(self, database: str = "") -> None:
         """Write the gateway's configuration and descriptor, and add the banks' BICs to its payee
-        directory.
+        directory. `database` is the URL of its store, if that is not SQLite.
         """
         self.folder.mkdir(parents=True)
         first_port = get_first_port() + 1_000 + 10 * list(BICS).index(self.bank)
@@ -93,7 +93,7 @@ class LocalGateway:
         books = tomllib.loads((template / "books.toml").read_text())
         for name in books.keys() & BOOKS_PATH_SETTINGS:
             books[name] = str(template / books[name])
-        self.books.write_text(format_toml(books))
+        self.books.write_text(format_toml(books | ({"database": database} if database else {})))
         settings = {
             "books": "books.toml",
             "keystore": str(network_folder / "wallets" / f"{self.bank}.keystore.json"),
