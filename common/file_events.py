@@ -7,10 +7,8 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
 
-_EVENTS: Final = 0x2 | 0x80 | 0x100
-"""IN_MODIFY, IN_MOVED_TO and IN_CREATE; see inotify(7)."""
+_IN_MODIFY, _IN_MOVED_TO, _IN_CREATE = 0x2, 0x80, 0x100
 
 
 @contextmanager
@@ -25,11 +23,12 @@ def watch_path(path: Path, on_change: Callable[[], None]) -> Iterator[None]:
         raise OSError(errno.ENOSYS, "inotify is not available")
     if (descriptor := libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)) < 0:
         raise OSError(ctypes.get_errno(), "cannot create an inotify instance")
-    with os.fdopen(descriptor, "rb", buffering=0) as events:
-        if libc.inotify_add_watch(descriptor, os.fsencode(path), _EVENTS) < 0:
+    try:
+        mask = _IN_MOVED_TO | _IN_CREATE if path.is_dir() else _IN_MODIFY
+        if libc.inotify_add_watch(descriptor, os.fsencode(path), mask) < 0:
             raise OSError(ctypes.get_errno(), "cannot add an inotify watch")
-        loop.add_reader(descriptor, lambda: events.read(65_536) and on_change())
-        try:
-            yield
-        finally:
-            loop.remove_reader(descriptor)
+        loop.add_reader(descriptor, lambda: (os.read(descriptor, 65_536), on_change()))
+        yield
+    finally:
+        loop.remove_reader(descriptor)
+        os.close(descriptor)

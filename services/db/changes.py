@@ -17,7 +17,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from enum import IntEnum
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar
@@ -25,7 +25,6 @@ from typing import Any, BinaryIO, Final, TypeVar
 from sqlalchemy import Connection, Engine
 from sqlalchemy.ext.asyncio import AsyncConnection
 
-from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.common.file_events import watch_path
 
 T = TypeVar("T")
@@ -45,17 +44,18 @@ class Topic(IntEnum):
     LEDGER = 1  # a block with a transaction or an outcome is indexed
     REQUESTS = 2  # a request awaits screening
     SCREENED = 3  # a request has its result
-    PEER_MESSAGES = 4
-    OUTBOX = 5
+    PEER_MESSAGES = 4  # another gateway's message is stored
+    OUTBOX = 5  # an entry is added
     RECORDS = 6  # rare changes, such as lists, hits, alerts and approvals
     LEASE = 7  # a lease is released
+    SCORES = 8  # the fraud service has recorded further payments
 
 
 _TOPICS_BY_WRITE: Final = {
     "UPDATE generations": Topic.BLOCK,
     "INSERT screening_requests": Topic.REQUESTS,
     "UPDATE screening_requests": Topic.SCREENED,
-    "INSERT passed_messages": Topic.PEER_MESSAGES,
+    "INSERT fraud_stretches": Topic.SCORES,
     "INSERT iso_outbox": Topic.OUTBOX,
     "INSERT webhooks": Topic.RECORDS,
 } | {
@@ -180,7 +180,9 @@ class FileSignal(ChangeSignal):
         super().__init__()
         self._database_path = database_path
         self._path = Path(f"{database_path.resolve()}-changes")
-        self._listener: asyncio.Task[None] | None = None
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._listening = ExitStack()
+        self._slots = b""
 
     def publish(self, topics: Collection[Topic]) -> None:
         """Notify all processes, including this one."""
@@ -189,34 +191,30 @@ class FileSignal(ChangeSignal):
                 os.pwrite(file.fileno(), os.urandom(_SLOT_BYTES), topic * _SLOT_BYTES)
 
     def listen(self) -> None:
-        if self._listener is None or self._listener.done():
-            self._listener = start_background_task(self._receive(), "change signal")
+        if self._loop is not None and self._loop.is_running():
+            return
+        self.close()
+        with suppress(OSError):  # the watchers poll, and the next wait tries again
+            status = self._database_path.stat()
+            with self._open(os.O_CREAT) as file, suppress(OSError):  # as SQLite does for its log
+                os.fchmod(file.fileno(), status.st_mode & 0o777)
+                os.fchown(file.fileno(), status.st_uid, status.st_gid)
+            self._listening.enter_context(watch_path(self._path, self._read_slots))
+            self._loop = asyncio.get_running_loop()
+            self._read_slots()
+            self.set_connected(True)
 
-    async def close(self) -> None:
-        if self._listener is not None and not self._listener.done():
-            await cancel_and_wait(self._listener)
+    def close(self) -> None:
+        self._loop, self.is_connected = None, False
+        self._listening.close()
 
     def _open(self, flags: int = 0) -> BinaryIO:
         return os.fdopen(os.open(self._path, os.O_RDWR | os.O_NOFOLLOW | flags, 0o600), "r+b", 0)
 
-    async def _receive(self) -> None:
-        slots: dict[Topic, bytes] = {}
-
-        def read_slots() -> None:
-            data, previous = os.pread(file.fileno(), len(Topic) * _SLOT_BYTES, 0), dict(slots)
-            for topic in Topic:
-                slots[topic] = data[topic * _SLOT_BYTES :][:_SLOT_BYTES].strip(b"\0")
-            self.deliver(topic for topic in previous if previous[topic] != slots[topic])
-
-        with suppress(OSError):  # the watchers poll, and the next wait tries again
-            status = self._database_path.stat()
-            with self._open(os.O_CREAT) as file, watch_path(self._path, read_slots):
-                with suppress(OSError):  # as SQLite does for its log, so that all writers can write
-                    os.fchmod(file.fileno(), status.st_mode & 0o777)
-                    os.fchown(file.fileno(), status.st_uid, status.st_gid)
-                try:
-                    read_slots()
-                    self.set_connected(True)
-                    await asyncio.Event().wait()
-                finally:
-                    self.set_connected(False)
+    def _read_slots(self) -> None:
+        with suppress(OSError), self._open() as file:
+            old, self._slots = self._slots, file.read().ljust(len(Topic) * _SLOT_BYTES, b"\0")
+            slots = {
+                topic: slice(topic * _SLOT_BYTES, (topic + 1) * _SLOT_BYTES) for topic in Topic
+            }
+            self.deliver(topic for topic, slot in slots.items() if old[slot] != self._slots[slot])

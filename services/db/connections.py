@@ -353,7 +353,7 @@ class SqliteDatabase:
             )
 
     async def close(self) -> None:
-        await self._changes.close()
+        self._changes.close()
         for executor in (self._readers, self._writer):
             executor.shutdown()
         self._read_engine.dispose()

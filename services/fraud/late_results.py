@@ -4,7 +4,6 @@ From level 8, such an assessment releases a hold that only its absence caused. T
 that (`contracts.pause_control`), so the attester's key can lift no other hold.
 """
 
-import asyncio
 import math
 from collections.abc import Callable, Sequence
 from typing import Final
@@ -34,6 +33,7 @@ from tallystick.services.books.database.store.fraud_tables import NOTICES
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.index.projection.controls import find_upgrade_position
 from tallystick.services.books.queries.name_lookup import lookup_account_bank
+from tallystick.services.db.changes import Topic
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.score_recorder import read_recorded_position
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
@@ -46,7 +46,7 @@ from tallystick.services.fraud.screening.enforcement import (
 from tallystick.services.fraud.screening.screener import Screener
 
 ACTIVITY: Final = "assessing held payments"
-POLL_S: Final = 1.0
+INTERVAL_S: Final = 1.0
 RETRY_MS: Final = 60_000
 """Pause before a payment without a clear result, such as for a missing name, is screened again."""
 LOOKBACK_BLOCKS: Final = 1_000
@@ -72,6 +72,7 @@ class LateResults:
 
     async def run(self) -> None:
         """Work until cancelled."""
+        changes = self._screener.books.database.watch(Topic.SCORES, Topic.RECORDS)
         while True:
             try:
                 while await self.run_round():
@@ -79,7 +80,7 @@ class LateResults:
                 self._screener.set_error(ACTIVITY, "")
             except (OperationalError, Refused) as error:
                 self._screener.set_error(ACTIVITY, str(error))
-            await asyncio.sleep(POLL_S)
+            await changes.wait(interval_s=INTERVAL_S)
 
     async def run_round(self) -> bool:
         """Handle a batch of payments, and return whether there was one."""

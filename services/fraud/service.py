@@ -34,6 +34,7 @@ from tallystick.services.books.database.store.migration_runner import (
     migrate,
 )
 from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import Database, Unreachable, write_when_reachable
 from tallystick.services.db.leases import Lease
 from tallystick.services.fraud.active_instance import Job, run_when_active
@@ -282,9 +283,11 @@ def _initialize_database(connection: Connection, genesis: Genesis) -> None:
 async def _poll_approvals(
     config: FraudConfig, approvals: DecisionLogReader, stream: ScoringStream, files: SharedFiles
 ) -> None:
-    """Poll the decision logs, and switch models or rules after an approval or a rollback."""
+    """Watch the decision logs, and switch models or rules after an approval or a rollback."""
+    changes = files.database.watch(Topic.RECORDS)
+    changes.wake()
     while True:
-        await asyncio.sleep(APPROVAL_POLL_S)
+        await changes.wait(interval_s=APPROVAL_POLL_S)
         with suppress(OperationalError):  # the stream reports an unavailable database
             await files.refresh()
         _apply_active_rules(stream)
@@ -292,6 +295,8 @@ async def _poll_approvals(
             apply_approved_models(config, approvals, stream, files.open)
         except OperationalError as error:
             _report_model_error(stream, str(error))
+        if stream.progress.health and stream.progress.health.model != stream.scorer.digest.hex():
+            stream.changes.wake()
 
 
 def _apply_active_rules(stream: ScoringStream) -> None:

@@ -81,7 +81,7 @@ class SharedFiles:
     def __init__(self, config: FraudConfig, database: Database) -> None:
         self.errors: dict[Path, OperationalError] = {}
         """Why a local directory could not be imported."""
-        self._config, self._database = config, database
+        self._config, self.database = config, database
         self._folders: dict[Path, tuple[str, MonitoredBank | None]] = {
             config.rules / str(bank.bank): (f"rules/{bank.bank}/", bank)
             for bank in config.monitoring
@@ -103,13 +103,13 @@ class SharedFiles:
         Raises:
             OperationalError: The database failed.
         """
-        sizes = await self._database.read(read_file_sizes)
+        sizes = await self.database.read(read_file_sizes)
         for folder, (prefix, bank) in self._folders.items():
             for name, size in sizes.items():
                 path = folder / name.removeprefix(prefix)
                 is_own = name.startswith(prefix) and _FILE_NAME.fullmatch(name[len(prefix) :])
                 if is_own and size != len(self._files.get(path, b"")):
-                    self._files[path] = await self._database.read(read_file, name)
+                    self._files[path] = await self.database.read(read_file, name)
             try:
                 files = self._read_new_files(folder, bank)
             except (OperationalError, OSError) as error:
@@ -117,7 +117,7 @@ class SharedFiles:
                 continue
             try:
                 if files:
-                    await self._database.write_durably(_import_files, prefix, files)
+                    await self.database.write_durably(_import_files, prefix, files)
             except LogConflict as error:
                 self.errors[folder] = LogConflict(f"{folder}: {error}")
                 continue

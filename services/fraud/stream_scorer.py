@@ -23,6 +23,7 @@ from tallystick.server.http.readiness import DATABASE_UNAVAILABLE
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.fraud_tables import HEALTH_REPORT_INTERVAL_S, Health
+from tallystick.services.db.changes import Topic
 from tallystick.services.db.leases import LeaseLost
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
@@ -49,9 +50,7 @@ PAYMENTS_MAX: Final = 500
 SLICE_SIZE: Final = 10
 """Number of payments processed before yielding to score requests; about one millisecond of work."""
 POLL_INTERVAL_S: Final = 0.25
-"""Polling interval when the books database has no new payments. Under load, the block follower
-commits at about this interval.
-"""
+"""Shortest interval between two reads of new payments, once the stream has caught up."""
 RETRY_DELAY_S: Final = 1.0
 """Retry delay when the books database is unavailable."""
 WRITE_INTERVAL_S: Final = 1.0
@@ -89,6 +88,7 @@ class ScoringStream:
         """False in a standby, which processes only the payments that another has recorded."""
         self.has_caught_up = False
         """Whether the stream has reached its end since it started or took over."""
+        self.changes = books.database.watch(Topic.LEDGER, Topic.SCORES)
         self._books = books
         self._primary = (books if screener is None else screener.books).database
         self._settings = settings
@@ -118,7 +118,8 @@ class ScoringStream:
                 continue
             self.progress.blocked_reason = ""
             if is_caught_up:
-                await asyncio.sleep(POLL_INTERVAL_S)
+                timeout_s = HEALTH_REPORT_INTERVAL_S / 2 if self.is_recorded else POLL_INTERVAL_S
+                await self.changes.wait(timeout_s, POLL_INTERVAL_S)
             elif self.progress.is_caught_up:
                 await asyncio.sleep(self._backoff_s)
 
@@ -135,6 +136,7 @@ class ScoringStream:
             if self._settings is not None:
                 self._settings.is_recorded = False
             self.is_recording, self.has_caught_up = True, False
+            self.changes.wake()
 
     async def stop_recording(self) -> None:
         """Write the pending results, and continue as a standby."""

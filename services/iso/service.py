@@ -43,7 +43,6 @@ from tallystick.services.iso.api import ERROR_STYLE, GatewayApiDependencies, mak
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.composition import GatewayFiles, open_interbank
 from tallystick.services.iso.delivery.handovers import TimeLimitedSender
-from tallystick.services.iso.delivery.inbound_delivery import POLL_INTERVAL_S
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.identity import open_configured_signer
@@ -179,8 +178,6 @@ async def _assemble_gateway(
         interbank = await stack.enter_async_context(
             open_interbank(files, settings, books, vault, writer, directory, outbox, screening.gate)
         )
-        if _is_shared(database):  # another instance may receive the next message
-            interbank.delivery.idle_poll_s = POLL_INTERVAL_S
     registry = CollectorRegistry()
     ProcessMetrics(registry)
     metrics = GatewayMetrics(registry, database, unix_ms)

@@ -1,7 +1,7 @@
 """Wakes requests that are waiting for a new block: event streams, and queries with a minimum
 height.
 
-While any request is waiting, one task polls the indexed height every `HEIGHT_POLL_S` seconds, along
+While any request is waiting, one task reads the height after each block is indexed, along
 with the accounts that new blocks affected. Only requests for those accounts are woken.
 `event_streams` then reads the events.
 """
@@ -18,16 +18,15 @@ from tallystick.common.background_tasks import cancel_and_wait, start_background
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.read_snapshot import WAIT_S, Books, ReadSnapshot
+from tallystick.services.books.database.read_snapshot import POLL_S, WAIT_S, Books, ReadSnapshot
 from tallystick.services.books.queries.payments import find_affected_accounts
+from tallystick.services.db.changes import Topic
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 HEIGHT_POLL_S: Final = 0.05
-"""Seconds between polls of the height. On average, this delays a payment's event by half that
-time.
-"""
+"""Shortest interval between two reads of the height."""
 DATABASE_RETRY_S: Final = 1.0
 """Seconds between polls while the database is unavailable."""
 
@@ -83,10 +82,10 @@ class BlockWatcher:
         try:
             async with asyncio.timeout(WAIT_S):
                 while (result := await self._books.run_query(run_if_indexed)) is None:
+                    if self.height >= min_height:  # the read may have used a lagging replica
+                        await asyncio.sleep(self._poll_interval_s)
                     with self.register_waiter(lambda accounts: True, min_height - 1) as waiter:
                         await waiter.wakeup.wait()
-                    # The next read may hit a replica that lags behind the one that was polled.
-                    await asyncio.sleep(self._poll_interval_s)
         except TimeoutError:
             raise Refused(
                 RejectReason.NOT_READY,
@@ -120,12 +119,13 @@ class BlockWatcher:
 
     async def _poll_height(self) -> None:
         """Poll the database for newly indexed blocks for as long as any request is waiting."""
+        blocks = self._books.database.watch(Topic.BLOCK)
         try:
             while self._waiters:
                 try:
                     height, accounts = await self._books.run_query(_find_changes_since, self.height)
                     self._notify_waiters(height, accounts)
-                    await asyncio.sleep(self._poll_interval_s)
+                    await blocks.wait(POLL_S, self._poll_interval_s)
                 except (OperationalError, Refused) as error:
                     log.warning("cannot read the indexed height", why=str(error))
                     await asyncio.sleep(DATABASE_RETRY_S)

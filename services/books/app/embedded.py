@@ -23,6 +23,7 @@ from tallystick.services.books.database.read_snapshot import POLL_S
 from tallystick.services.books.database.tables import GENERATIONS
 from tallystick.services.books.statements.historical_proofs.worker import run_proof_jobs
 from tallystick.services.books.sync.block_follower import follow
+from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import Database
 
 LAG_S_MAX: Final = 20.0
@@ -42,11 +43,12 @@ class RunningBooks:
         """Wait until block `height` is indexed, the follower stops, or `LAG_S_MAX` has elapsed."""
         height_query = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
         deadline_s = time.monotonic() + LAG_S_MAX
+        blocks = self.database.watch(Topic.BLOCK)
         while not self.follower_task.done() and time.monotonic() < deadline_s:
             with suppress(OperationalError):  # the database is not initialized yet
                 if (await self.database.read(lambda db: db.scalar(height_query)) or 0) >= height:
                     return
-            await asyncio.sleep(POLL_S)
+            await blocks.wait(POLL_S)
 
     async def stop(self) -> None:
         self.stopping.set()

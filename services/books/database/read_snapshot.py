@@ -29,6 +29,7 @@ from tallystick.services.books.database.tables import (
     define_generation_tables,
 )
 from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import NOT_INITIALIZED, Database
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.transport.network_file import NetworkFile
@@ -38,8 +39,8 @@ T = TypeVar("T")
 SettlementLookup: TypeAlias = Callable[[Collection[int]], Awaitable[dict[int, bytes]]]
 """Returns the account at which each of the given banks is paid, where the validators report one."""
 
-POLL_S: Final = 0.02
-"""Polling interval while waiting for a block to be indexed."""
+POLL_S: Final = 0.5
+"""Longest interval between two reads of the height, in case a notification is lost."""
 WAIT_S: Final = 5.0
 """Maximum wait for a block to be indexed, for example by a client that has just made a payment."""
 
@@ -186,10 +187,11 @@ class Books:
 
     async def wait_for(self, height: int) -> None:
         """Wait until block `height` is indexed. Raises `Refused(NOT_READY)` after `WAIT_S`."""
+        blocks = self.database.watch(Topic.BLOCK)
         try:
             async with asyncio.timeout(WAIT_S):
-                while (await self.run_query(_read_height)) < height:  # noqa: ASYNC110  # the writer is another process
-                    await asyncio.sleep(POLL_S)
+                while (await self.run_query(_read_height)) < height:
+                    await blocks.wait(POLL_S)
         except TimeoutError:
             raise Refused(
                 RejectReason.NOT_READY, f"Block {height} has not been indexed yet."

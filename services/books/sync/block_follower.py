@@ -87,7 +87,7 @@ BATCH_PAYMENTS: Final = 16_384
 second.
 """
 BATCH_WAIT_FACTOR: Final = 4
-"""After a transaction, wait this multiple of its duration for more blocks, up to
+"""After a transaction, wait this multiple of its CPU time for more blocks, up to
 `BATCH_WAIT_S_MAX`.
 
 Ids are random, so each transaction rewrites most pages of their indexes. 1,000 payments in a
@@ -370,14 +370,14 @@ class BlockFollower:
         wait_s = 0.0
         while True:
             batch = await collect_batch(queue, wait_s)
-            start_s, start_ns = time.monotonic(), time.time_ns()
+            start_s, start_ns = time.process_time(), time.time_ns()
             payment_count = sum(fetched.block_range.payments for fetched in batch)
             await self._database.write(self._store_batch, batch, payment_count)
             if payment_count:
                 payment_traces.record_step(
                     "index payment", partial(self._load_traces, batch), start_ns
                 )
-            wait_s = min(BATCH_WAIT_S_MAX, BATCH_WAIT_FACTOR * (time.monotonic() - start_s))
+            wait_s = min(BATCH_WAIT_S_MAX, BATCH_WAIT_FACTOR * (time.process_time() - start_s))
             for _ in batch:
                 queue.task_done()
 

@@ -5,7 +5,6 @@ stored. A node that withholds or alters a batch is skipped. If no node has a bat
 open, readers report it, and the operator gets an alert.
 """
 
-import asyncio
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
@@ -25,6 +24,7 @@ from tallystick.services.books.index.incoming_findings import (
 )
 from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
 from tallystick.services.books.sync.node_client import NodeRequestError
+from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import Database
 
 POLL_INTERVAL_S: Final = 2.0
@@ -64,6 +64,7 @@ class IncomingCollector:
 
     async def run(self) -> None:
         """Collect findings until cancelled."""
+        changes = self._database.watch(Topic.LEDGER)
         while True:
             try:
                 await self.collect_once()
@@ -71,7 +72,7 @@ class IncomingCollector:
                 log.debug("could not prove the findings on incoming payments", why=str(no_answer))
             except (Refused, OperationalError, SQLAlchemyError, OSError) as error:
                 log.warning("could not store the findings on incoming payments", why=str(error))
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await changes.wait(interval_s=POLL_INTERVAL_S)
 
     async def collect_once(self) -> None:
         """Prove the log's head, and fetch every missing batch that a node has."""

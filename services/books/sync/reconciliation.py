@@ -28,6 +28,7 @@ from tallystick.services.books.sync.alerts import (
 )
 from tallystick.services.books.sync.node_client import NodeRequestError, ProvenBalances
 from tallystick.services.books.sync.progress import record_reconciled_height
+from tallystick.services.db.changes import Topic
 
 ACCOUNTS_PER_ROUND: Final = 8
 """Accounts per round: those with open alerts first, then recently active ones, then the next in
@@ -35,6 +36,8 @@ order.
 """
 PAUSE_S: Final = 2.0
 """Pause between rounds. Proving four accounts a second costs a node a few milliseconds."""
+IDLE_PAUSE_S: Final = 15.0
+"""The same while no block has a transaction."""
 
 _FULL_ACCESS_VIEWER: Final = Viewer("the books", everything=True)
 
@@ -76,12 +79,14 @@ class BalanceReconciler:
 
     async def run(self) -> None:
         """Run reconciliation rounds until cancelled."""
+        changes = self._books.database.watch(Topic.LEDGER)
         while True:
             try:
                 await self.reconcile_once()
             except (NodeRequestError, Refused, OperationalError, SQLAlchemyError, OSError) as error:
                 log.debug("balance reconciliation skipped", why=str(error))
             await asyncio.sleep(PAUSE_S)
+            await changes.wait(IDLE_PAUSE_S - PAUSE_S)
 
     async def reconcile_once(self) -> None:
         """Reconcile the next batch of accounts."""

@@ -19,6 +19,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.delivery import DeliveryAttempt, WebhookSender
 from tallystick.services.books.webhooks.subscriptions import Delivery, Webhook
+from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import Database
 from tallystick.services.db.leases import Lease
 from tallystick.services.personal_data.vault import Vault
@@ -26,7 +27,9 @@ from tallystick.services.personal_data.vault import Vault
 RELOAD_S: Final = 30.0
 """Interval at which a webhook is read again, with its current secrets."""
 POLL_INTERVAL_S: Final = 0.5
-"""Polling interval when there is nothing to send."""
+"""Shortest interval between two reads that find nothing to send."""
+IDLE_POLL_S: Final = 2.0
+"""Longest such interval, by which a retry or the end of a pause may be late."""
 READ_RETRY_S: Final = 5.0
 """Retry delay when events cannot be read, for example during a rebuild or while a replica lags."""
 CONCURRENT_DELIVERIES: Final = 32
@@ -107,6 +110,7 @@ class WebhookWorker:
     async def _deliver_all(self) -> None:
         """Keep one delivery task running for each active webhook."""
         tasks: dict[int, asyncio.Task[None]] = {}
+        changes = self._database.watch(Topic.RECORDS)
         try:
             while True:
                 tasks = {number: task for number, task in tasks.items() if not task.done()}
@@ -117,14 +121,16 @@ class WebhookWorker:
                         tasks[webhook.number] = start_background_task(
                             self._deliver_until_reload(webhook), f"webhook {webhook.number}"
                         )
+                        tasks[webhook.number].add_done_callback(lambda _: changes.wake())
                 except OperationalError as error:
                     log.warning("webhook delivery is waiting for the database", why=str(error))
-                await asyncio.sleep(POLL_INTERVAL_S)
+                await changes.wait(IDLE_POLL_S, POLL_INTERVAL_S)
         finally:
             await asyncio.gather(*map(cancel_and_wait, tasks.values()))
 
     async def _deliver_until_reload(self, webhook: Webhook) -> None:
         deadline = time.monotonic() + RELOAD_S
+        changes = self._database.watch(Topic.LEDGER, Topic.RECORDS)
         try:
             while time.monotonic() < deadline:
                 try:
@@ -137,7 +143,7 @@ class WebhookWorker:
                     await asyncio.sleep(self._retry_s)
                     continue
                 if not had_retries and advanced == webhook:
-                    await asyncio.sleep(POLL_INTERVAL_S)
+                    await changes.wait(IDLE_POLL_S, POLL_INTERVAL_S)
                 webhook = advanced
         except _Suspended as suspended:
             log.warning("webhook suspended", webhook=webhook.number, why=str(suspended))

@@ -45,6 +45,7 @@ from tallystick.services.books.index.projection.controls import (
     find_upgrade_position,
 )
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
+from tallystick.services.db.changes import FALLBACK_S, Topic
 from tallystick.services.fraud.screening.amount_blocking import AmountBlocking
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
@@ -63,6 +64,7 @@ ACTIVITY: Final = "applying hits to the ledger"
 BATCH_SIZE: Final = 50
 """Number of payments that are rescreened, or paused, in one step."""
 POLL_S: Final = 0.5
+"""Interval between two rounds while a payment is pending or is due within `FALLBACK_S`."""
 RETRY_DELAY_S: Final = 3.0
 VALID_MS: Final = 60_000
 """The lifetime of a transaction. It is constant, because deadlines order a payment's actions."""
@@ -98,21 +100,26 @@ class HitEnforcement:
         self._lists: LoadedLists | None = None
         self._screened_position = -1
         """The last pending payment that was screened against `_lists`."""
+        self._has_work = False
 
     async def run(self) -> None:
         """Work until cancelled."""
+        changes = self._books.database.watch(Topic.LEDGER, Topic.RECORDS)
         while True:
             try:
-                delay_s = 0 if await self.run_round() else POLL_S
+                has_more = await self.run_round()
                 self._screener.set_error(ACTIVITY, "")
+                if not has_more:
+                    await changes.wait(POLL_S if self._has_work else FALLBACK_S, POLL_S)
             except (OperationalError, Refused) as error:
-                delay_s = RETRY_DELAY_S
                 self._screener.set_error(ACTIVITY, str(error))
-            await asyncio.sleep(delay_s)
+                await asyncio.sleep(RETRY_DELAY_S)
 
     async def run_round(self) -> bool:
         """Do one step of each task, and return whether more work is waiting."""
-        if not await self._books.run_query(_has_enforcement_work, self._clock_ms()):
+        horizon_ms = self._clock_ms() + int(1_000 * FALLBACK_S)
+        self._has_work = await self._books.run_query(_has_enforcement_work, horizon_ms)
+        if not self._has_work:
             self._applied.clear()
             return False
         if (bank := await self._books.run_query(self._find_bank)) is None:

@@ -23,6 +23,7 @@ from tallystick.services.books.compliance.screening.lists import (
     list_versions,
     report_progress,
 )
+from tallystick.services.db.changes import Topic, Watch
 from tallystick.services.fraud.screening import bank_parties
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.incoming_payments import IncomingScreening
@@ -34,8 +35,8 @@ PAGE_SIZE: Final = 50
 """Number of directory entries that are screened in one step."""
 REQUEST_PAGE_SIZE: Final = 250
 """Number of requests that are screened in one step."""
-REQUEST_POLL_S: Final = 0.1
-DIRECTORY_POLL_S: Final = 1.0
+REQUEST_INTERVAL_S: Final = 0.05
+DIRECTORY_INTERVAL_S: Final = 1.0
 RETRY_DELAY_S: Final = 5.0
 RESCREEN_MS: Final = 24 * 3_600_000
 LATE_ENTRY_MS: Final = 300_000
@@ -70,23 +71,28 @@ class BackgroundScreening:
         self._books, self._vault = screener.books, screener.vault
         self._scans: dict[int, _DirectoryScan] = {}
         self._incoming = IncomingScreening(screener, clock_ms)
+        self._known_lists: dict[int, LoadedLists] = {}
+        watch = self._books.database.watch
+        self._request_changes = watch(Topic.REQUESTS, Topic.LEDGER, Topic.RECORDS)
+        self._directory_changes = watch(Topic.RECORDS)
 
     async def run(self) -> None:
         """Screen until cancelled. Call it only in the active instance, once `late_screening` has
         seen the payments of an outage, because this deletes their requests.
         """
         self._screener.activation.take_over()
+        requests = self.screen_requests, self._request_changes, REQUEST_INTERVAL_S
+        directories = self.screen_directories, self._directory_changes, DIRECTORY_INTERVAL_S
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(
-                self._run_repeatedly("screening messages", self.screen_requests, REQUEST_POLL_S)
-            )
-            tasks.create_task(
-                self._run_repeatedly("rescreening", self.screen_directories, DIRECTORY_POLL_S)
-            )
+            tasks.create_task(self._run_repeatedly("screening messages", *requests))
+            tasks.create_task(self._run_repeatedly("rescreening", *directories))
 
     async def follow_lists(self) -> None:
         """Load changed lists and store the findings of attested hits, until cancelled."""
-        await self._run_repeatedly("reading lists", self._reload_lists, DIRECTORY_POLL_S)
+        changes = self._books.database.watch(Topic.RECORDS)
+        await self._run_repeatedly(
+            "reading lists", self._reload_lists, changes, DIRECTORY_INTERVAL_S
+        )
 
     async def screen_requests(self) -> bool:
         """Screen some of the gateway's requests, and return whether more are waiting."""
@@ -147,6 +153,8 @@ class BackgroundScreening:
             await self._advance_scan(bank, bank_lists)
         scans = self._scans.values()
         self._screener.status.rescreening = sum(scan.completed_ms is None for scan in scans)
+        if not all(scan.is_in_force for scan in scans):
+            self._directory_changes.wake()
         has_more = any(scan.added or scan.cursor is not None for scan in scans)
         if has_more:
             # Rest for as long as the work took, which leaves half of a core to other tasks.
@@ -210,37 +218,35 @@ class BackgroundScreening:
         if not is_due:
             return
 
+        scanned = state.lists.digest, state.screened, state.completed_ms, state.is_in_force
+
         def write_progress(connection: Connection) -> None:
-            progress = Progress(
-                bank,
-                now_ms,
-                state.lists.digest,
-                state.screened,
-                state.completed_ms,
-                state.is_in_force,
-            )
-            report_progress(connection, progress)
+            report_progress(connection, Progress(bank, now_ms, *scanned))
             screening_requests.delete_expired_requests(connection, now_ms - REQUEST_MARGIN_MS)
 
-        await self._books.database.write_durably(write_progress)  # which retries a conflict
+        await self._books.database.write_durably(write_progress)  # a successor relies on its time
         state.reported_ms = now_ms
 
     async def _reload_lists(self) -> bool:
         await self._screener.reload_lists()
+        if self._screener.lists != self._known_lists:
+            self._known_lists = dict(self._screener.lists)
+            self._request_changes.wake()
+            self._directory_changes.wake()
         await self._screener.flush_findings()
         return False
 
     async def _run_repeatedly(
-        self, activity: str, step: Callable[[], Awaitable[bool]], idle_s: float
+        self, activity: str, step: Callable[[], Awaitable[bool]], changes: Watch, interval_s: float
     ) -> None:
         while True:
             try:
-                delay_s = 0 if await step() else idle_s
+                has_more = await step()
                 self._screener.set_error(activity, "")
+                await (asyncio.sleep(0) if has_more else changes.wait(interval_s=interval_s))
             except (OperationalError, Refused) as error:
-                delay_s = RETRY_DELAY_S
                 self._screener.set_error(activity, str(error))
-            await asyncio.sleep(delay_s)
+                await asyncio.sleep(RETRY_DELAY_S)
 
 
 async def _match_parties(

@@ -108,7 +108,6 @@ async def open_interbank(
             directory,
             sender,
             gate,
-            on_stored=delivery.wake,
             own_agent=writer.agent,
         )
         handovers = TimeLimitedSender(sender)

@@ -22,11 +22,11 @@ from tallystick.network.iso20022.status_writer import build_forwarded_file
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.app.reader import sleep_unless_stopped
 from tallystick.services.books.compliance.screening.requests import ScreeningRequest, add_requests
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.db.changes import Topic
 from tallystick.services.iso.delivery.gap_messages import GapMessages
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.interbank.app_header import header_from_wire
@@ -50,10 +50,10 @@ DELIVERY_BATCH_MAX: Final = 500
 """Maximum number of messages delivered in one pass."""
 POLL_INTERVAL_S: Final = 0.5
 """Longest interval between two polls for settled payments."""
-HEIGHT_POLL_S: Final = 0.05
-"""Interval at which the books' height is read, so that a new block is delivered sooner."""
+INTERVAL_S_MIN: Final = 0.02
+"""Shortest interval between two passes."""
 IDLE_POLL_S: Final = 5.0
-"""Interval between two polls while no message awaits delivery, if this instance receives all."""
+"""Interval between two polls while no message awaits delivery."""
 RETRY_DELAY_S: Final = 1.0
 RETRY_LOG_MS: Final = 5_000
 """Interval at which a message is logged while its delivery keeps failing."""
@@ -130,29 +130,23 @@ class InboundDelivery:
         self._on_dispute = on_dispute
         self._clock_ms = clock_ms
         self._gate = gate
-        self.idle_poll_s = IDLE_POLL_S
-        self._height = 0
-        """The height of the books at the last pass."""
         self._last_cleanup_ms = 0
         """The ledger time at which expired messages were last deleted."""
-        self._message_stored = asyncio.Event()
         self._gap_messages = GapMessages()
         self._log_due_ms: dict[Key, int] = {}
         """The messages of the current pass, each with the time from which a failure is logged."""
 
-    def wake(self) -> None:
-        """Resume polling, because a message has been stored."""
-        self._message_stored.set()
-
     async def run(self) -> None:
-        """Poll and deliver until cancelled."""
+        """Deliver until cancelled."""
+        progress = self._books.database.watch(Topic.LEDGER, Topic.SCREENED)
         while True:
             started_s = time.monotonic()
             try:
                 if await self.deliver_settled() < DELIVERY_BATCH_MAX:
-                    await asyncio.sleep(max(HEIGHT_POLL_S, time.monotonic() - started_s))
+                    # Rest for as long as the pass took, so that batches grow with the load.
+                    interval_s = max(INTERVAL_S_MIN, 2 * (time.monotonic() - started_s))
                     await self._wait_for_message()
-                    await self._wait_for_block(started_s + POLL_INTERVAL_S)
+                    await progress.wait(POLL_INTERVAL_S, interval_s)
             except (OperationalError, Refused, OSError) as error:
                 log.warning(
                     "cannot deliver the messages of settled payments; will retry", why=str(error)
@@ -161,16 +155,9 @@ class InboundDelivery:
 
     async def _wait_for_message(self) -> None:
         """Return once a message awaits delivery, or after `IDLE_POLL_S`."""
-        self._message_stored.clear()
+        arrivals = self._books.database.watch(Topic.PEER_MESSAGES)
         if not await self._books.database.read(_has_undelivered_messages):
-            await sleep_unless_stopped(self.idle_poll_s, self._message_stored)
-
-    async def _wait_for_block(self, deadline_s: float) -> None:
-        """Return once the books have a block that the last pass did not see, or at the deadline."""
-        while time.monotonic() < deadline_s:
-            if await self._books.run_query(lambda snapshot: snapshot.as_of.height) != self._height:
-                return
-            await asyncio.sleep(HEIGHT_POLL_S)
+            await arrivals.wait(IDLE_POLL_S)
 
     async def deliver_settled(self) -> int:
         """Deliver the messages of up to `DELIVERY_BATCH_MAX` settled payments, and return their
@@ -199,7 +186,6 @@ class InboundDelivery:
                 self._log_due_ms[key] = now_ms + RETRY_LOG_MS
 
     def _read_batch(self, snapshot: ReadSnapshot) -> _Batch:
-        self._height = snapshot.as_of.height
         connection, ledger_ms = snapshot.connection, snapshot.as_of.time_ms
         settled = _read_settled_payments(snapshot)
         notices = list(map(decode_row, connection.execute(_NOTICES)))

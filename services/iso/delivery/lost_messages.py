@@ -28,6 +28,7 @@ from tallystick.services.books.database.cursor import (
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.gaps import stop_before_gap
+from tallystick.services.db.changes import FALLBACK_S, Topic
 from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side
@@ -82,12 +83,13 @@ class LostMessages:
     async def run(self) -> None:
         """Search and request until cancelled."""
         self._position, self._missing = None, {}  # another instance may have searched since
+        changes = self._books.database.watch(Topic.LEDGER)
         while True:
             try:
                 await self.recover()
             except (OperationalError, Refused) as error:
                 log.debug("cannot search for lost messages; will retry", why=str(error))
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await changes.wait(0 if self._missing else FALLBACK_S, POLL_INTERVAL_S)
 
     async def recover(self) -> None:
         """Check the newly settled payments, and request the messages that are missing."""

@@ -21,8 +21,8 @@ from sqlalchemy import Connection
 
 from tallystick.common import tracing
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.services.books.app.reader import sleep_unless_stopped
 from tallystick.services.books.database.store import payment_traces
+from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.store import outbox_store
@@ -35,8 +35,8 @@ FOLDER_CLAIM_MS: Final = 3_000
 FOLDER_POLL_S: Final = 1.0
 POSTPONE_MS: Final = 2_000
 """How long an entry that cannot be delivered yet makes way for later ones."""
-FETCH_POLL_S: Final = 0.25
-"""Interval at which a waiting fetch looks for the entries of other instances."""
+FETCH_POLL_S: Final = 1.0
+"""Interval at which a waiting fetch looks for postponed entries and expired claims."""
 
 Contents = Mapping[OutboxEntry, bytes | None]
 """The content of entries. It is None if it will never be delivered, for example after an erasure,
@@ -64,7 +64,6 @@ class Outbox:
         self._recovered: set[Kind] = set()
         self._locks = {kind: asyncio.Lock() for kind in KINDS}
         """Keeps an interim response that has been loaded from appearing after the final one."""
-        self._added = asyncio.Event()
 
     def register(self, kind: Kind, loader: Loader) -> None:
         """Deliver the entries of this kind, whose content `loader` provides."""
@@ -83,11 +82,8 @@ class Outbox:
             async with self._lock_folder(kind) as folder:
                 return await self._write_files(folder, files, record)
         entries = await self._commit(record)
-        if entries:
-            self._added.set()
-            self._added = asyncio.Event()
-            if self.folder is not None:
-                await self._flush_kind(kind)
+        if entries and self.folder is not None:
+            await self._flush_kind(kind)
         return entries
 
     async def fetch(
@@ -101,8 +97,8 @@ class Outbox:
         """Return the oldest messages that may be delivered, waiting up to `wait_s` for one."""
         deadline_s = time.monotonic() + wait_s
         kinds = [name for name in self._loaders if kind in (None, name)]
+        additions = self._database.watch(Topic.OUTBOX)
         while True:
-            added = self._added
             entries = await self._claim(kinds, limit, claim_ms)
             contents = await self._load(entries)
             messages = {entry: data for entry in entries if (data := contents.get(entry))}
@@ -110,7 +106,7 @@ class Outbox:
                 continue  # these entries may have hidden later ones
             if messages or is_stopping() or time.monotonic() >= deadline_s:
                 return messages
-            await sleep_unless_stopped(FETCH_POLL_S, added)
+            await additions.wait(min(FETCH_POLL_S, deadline_s - time.monotonic()))
 
     async def trace_delivery(self, entries: Sequence[OutboxEntry]) -> dict[OutboxEntry, str]:
         """Record that the hub gets these entries now, and return the traced ones' contexts."""

@@ -33,6 +33,7 @@ from tallystick.services.books.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
 )
+from tallystick.services.db.changes import Topic, announce
 from tallystick.services.iso.delivery.account_check import Directory, find_account_mismatches
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.local_identity import LocalGateway
@@ -107,11 +108,9 @@ class EnvelopeReceiver:
         sender: InterbankSender,
         gate: DeliveryGate,
         clock_ms: Callable[[], int] = unix_ms,
-        on_stored: Callable[[], None] = lambda: None,
         own_agent: Agent | None = None,
     ) -> None:
         self._gate = gate
-        self._on_stored = on_stored
         self._own = local
         self._descriptors = descriptors
         self._books = books
@@ -277,7 +276,6 @@ class EnvelopeReceiver:
             self._build_records, sender, own_descriptor, signing_key, valid, originals
         )
         earlier_rows = await database.write_durably(self._insert_records, rows, customers, requests)
-        self._on_stored()
         earlier_messages = {}
         if earlier_rows:
             decrypted = await asyncio.to_thread(
@@ -343,6 +341,7 @@ class EnvelopeReceiver:
         Those take on the later deadline, because their payments may be submitted again.
         """
         earlier = interbank_store.insert_rows(connection, rows)
+        announce(connection, Topic.PEER_MESSAGES)
         earlier_ids = {key.id for key in earlier}
         add_customer_payments(connection, [row for row in customers if row.id not in earlier_ids])
         add_requests(connection, self._vault, [requests[key] for key in requests.keys() - earlier])

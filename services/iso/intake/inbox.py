@@ -18,7 +18,7 @@ import re
 import stat
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import ExitStack, aclosing, suppress
 from dataclasses import replace
 from functools import lru_cache
 from itertools import groupby
@@ -28,7 +28,9 @@ from typing import Final, NamedTuple
 import structlog
 
 from tallystick.common.atomic_files import sync_folder
+from tallystick.common.file_events import watch_path
 from tallystick.network.wire.errors import OperationalError
+from tallystick.services.books.app.reader import sleep_unless_stopped
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.intake.file_intake import (
     SMALL_FILE_BYTES_MAX,
@@ -116,21 +118,17 @@ class Inbox:
         folder.mkdir(parents=True, exist_ok=True)
 
     async def run(self) -> None:
-        """Poll the folder until cancelled."""
-        while True:
-            await self.process_ready_files(SETTLE_S)
-            await asyncio.sleep(SETTLE_S if self.problem else self._pause_s)
-            if not self._stamps:
-                await asyncio.to_thread(self._wait_while_empty)
-
-    def _wait_while_empty(self) -> None:
-        """Block until the folder has an entry, for at most `SETTLE_S`. This costs less than scans,
-        because the event loop is not woken.
-        """
-        deadline_s = time.monotonic() + SETTLE_S
-        with suppress(OSError):  # the next scan reports it
-            while not any(self._folder.iterdir()) and time.monotonic() < deadline_s:
-                time.sleep(SCAN_INTERVAL_S)
+        """Process the folder's files until cancelled."""
+        has_new_entry = asyncio.Event()
+        with ExitStack() as stack:
+            with suppress(OSError):  # the scans find every file, only later
+                stack.enter_context(watch_path(self._folder, has_new_entry.set))
+            while True:
+                has_new_entry.clear()
+                await self.process_ready_files(SETTLE_S)
+                await asyncio.sleep(SETTLE_S if self.problem else self._pause_s)
+                if not self._stamps:
+                    await sleep_unless_stopped(SETTLE_S, has_new_entry)
 
     async def process_ready_files(self, settle_s: float = 0.0) -> None:
         """Process the files that are ready. A file that fails does not delay the others.

@@ -4,7 +4,6 @@ Each return enters the gateway as an ordinary pacs.004, so it is screened, appro
 once and answered like one from the payment hub. It names no party and no reason.
 """
 
-import asyncio
 from collections.abc import Callable
 from datetime import date, datetime, tzinfo
 from typing import Final
@@ -34,6 +33,7 @@ from tallystick.services.books.compliance.screening.tables import STOPPED
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.business_dates import load_current_calendar
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
+from tallystick.services.db.changes import Topic
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.messages.message_ids import response_message_id
 from tallystick.services.iso.reports.account_reports import Reporter
@@ -44,7 +44,7 @@ from tallystick.services.personal_data.vault import Vault
 MESSAGE_NAME: Final = "pacs.004.001.09"
 REASON: Final = "MS03"
 """Reason not specified."""
-POLL_INTERVAL_S: Final = 1.0
+INTERVAL_S: Final = 1.0
 CUTOFF_MARGIN_MS: Final = 60_000
 """A return that is this close to the interbank cut-off is dated the next business day."""
 
@@ -71,12 +71,13 @@ class OrderedReturns:
 
     async def run(self) -> None:
         """Send returns until cancelled."""
+        changes = self._books.database.watch(Topic.RECORDS)
         while True:
             try:
                 await self.send_due_returns()
             except (OperationalError, Refused) as error:
                 log.debug("cannot store returns; will retry", why=str(error))
-            await asyncio.sleep(POLL_INTERVAL_S)
+            await changes.wait(interval_s=INTERVAL_S)
 
     async def send_due_returns(self) -> None:
         """Store the pacs.004 of each payment whose block has been lifted for its return.

@@ -4,7 +4,6 @@ The books database is only a hint. The worker reads the outcome from the nodes, 
 it (`worker.HELD_RECHECK_MS_MAX`).
 """
 
-import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -16,13 +15,14 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.name_lookup import lookup_account_number
+from tallystick.services.db.changes import Topic
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.tables import State
 
-POLL_INTERVAL_S: Final = 0.5
-"""Interval between two polls of the books database."""
+INTERVAL_S: Final = 0.5
+"""Shortest interval between two queries."""
 ENDED_MAX: Final = 2_000
-"""Maximum number of payments per poll."""
+"""Maximum number of payments per query."""
 
 
 @dataclass(slots=True)
@@ -37,20 +37,23 @@ class PendingWatch:
     """The ledger position up to which outcomes have been seen."""
 
     async def run(self) -> None:
-        """Poll until cancelled."""
+        """Check after each change to the ledger, until cancelled."""
+        changes = self.books.database.watch(Topic.LEDGER)
         while True:
             with suppress(OperationalError, Refused):  # the worker's own polling takes over
-                await self.check()
-            await asyncio.sleep(POLL_INTERVAL_S)
+                if await self.check() == ENDED_MAX:
+                    changes.wake()
+            await changes.wait(interval_s=INTERVAL_S)
 
-    async def check(self) -> None:
-        """Make the messages of newly ended payments due."""
+    async def check(self) -> int:
+        """Make the messages of newly ended payments due, and return their count."""
         ids, self._position = await self.books.run_query(self._read_ended_payments)
         if ids:
             rows = await self.books.database.read(message_store.find_messages, ids)
             numbers = [row.number for row in rows.values() if row.state is not State.CHECKED]
             await self.books.database.write(message_store.reschedule, numbers, self.now_ms())
             self.wake()
+        return len(ids)
 
     def _read_ended_payments(self, snapshot: ReadSnapshot) -> tuple[list[bytes], int]:
         """Return the ids of the payments that have ended, and the position to continue from."""

@@ -21,6 +21,7 @@ from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition,
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.queries.gaps import stop_before_gap
+from tallystick.services.db.changes import FALLBACK_S, Topic
 from tallystick.services.iso.delivery.outbox import Contents
 from tallystick.services.iso.reports.account_reports import (
     Reporter,
@@ -32,7 +33,7 @@ from tallystick.services.iso.reports.settled_lines import SettledLines
 from tallystick.services.iso.store.outbox_store import OutboxEntry
 
 POLL_INTERVAL_S: Final = 0.2
-"""Interval between polls of the books database when there is nothing new."""
+"""Shortest interval between two batches, and that of the polls while a credit awaits details."""
 BATCH_PAUSE_S: Final = 1.0
 """Longest pause after a batch that reached the latest block, so that the next blocks share their
 queries and disk syncs.
@@ -96,18 +97,23 @@ class Notifier:
         """Write notifications until `ending` is set or, with `once`, until there are no new
         entries.
         """
-        while not self.ending.is_set():
-            progressed = await retry_until_success(
-                self.step, self._log_blocked, RETRY_S, self.ending
-            )
-            self._blocked_reason = ""
-            if not progressed:
-                if once:
+        changes = self.reporter.books.database.watch(Topic.LEDGER)
+        stopper = asyncio.create_task(self.ending.wait())
+        stopper.add_done_callback(lambda _: changes.wake())
+        try:
+            while not self.ending.is_set():
+                progressed = await retry_until_success(
+                    self.step, self._log_blocked, RETRY_S, self.ending
+                )
+                self._blocked_reason = ""
+                if once and not progressed:
                     return
-                await sleep_unless_stopped(POLL_INTERVAL_S, self.ending)
-            elif self._is_caught_up and not once:
-                pause_s = POLL_INTERVAL_S + PAUSE_PER_FILE_S * self._file_count
-                await sleep_unless_stopped(min(BATCH_PAUSE_S, pause_s), self.ending)
+                if not once and (self._is_caught_up or not progressed):
+                    pause_s = POLL_INTERVAL_S + PAUSE_PER_FILE_S * self._file_count
+                    await sleep_unless_stopped(min(BATCH_PAUSE_S, pause_s), self.ending)
+                    await changes.wait(0 if self._awaited else FALLBACK_S)
+        finally:
+            stopper.cancel()
 
     def _log_blocked(self, reason: str) -> None:
         """Log why notifications are blocked, once per reason."""
@@ -132,10 +138,10 @@ class Notifier:
         """Publish the next batch of notifications, or return False if there is no new block."""
         position = await self.start()
         files, until = await self.reporter.books.run_query(self._build_next_batch, position)
+        self._file_count = len(files)
         if until <= position:
             return False
         await self.outbox.publish(files, until)
-        self._file_count = len(files)
         return True
 
     def _build_next_batch(
@@ -252,6 +258,7 @@ class Notifier:
         """Return the first credit whose message is being screened, unless that takes too long."""
         place = next((booked.line.place for booked in entries if booked.awaits_details), None)
         if place is None:
+            self._awaited = None
             return None
         if self._awaited is None or self._awaited[0] != place:
             self._awaited = place, time.monotonic()

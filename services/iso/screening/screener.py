@@ -26,6 +26,7 @@ from tallystick.services.books.compliance.screening.requests import (
     outgoing_request_key,
 )
 from tallystick.services.books.compliance.screening.stopped_payments import find_undecided_ids
+from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.payment_status import HELD, REJECTED, Verdict
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
@@ -34,7 +35,7 @@ from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data.vault import PersonId, Vault
 
-POLL_S: Final = 0.15
+INTERVAL_S: Final = 0.1
 UNWAITED_MAX: Final = 100
 """Up to this many payments are submitted at once. The service screens them when a node asks."""
 STALL_S: Final = 10.0
@@ -130,10 +131,12 @@ class MessageScreening:
         This fills the service's cache, so that a large file does not delay the bank's other
         payments in the nodes' queues.
         """
+        results = self._database.watch(Topic.SCREENED)
+        results.wake()
         pending_count = len(keys)
         deadline_s = time.monotonic() + STALL_S
         while pending_count and time.monotonic() < deadline_s:
-            await asyncio.sleep(POLL_S)
+            await results.wait(STALL_S / 10, INTERVAL_S)
             previous_count = pending_count
             pending_count = await self._database.read(self._count_pending, keys)
             if pending_count < previous_count:

@@ -4,7 +4,6 @@ Every server does this in the background. The bank's lock keeps two servers from
 twice. The fraud model's high scores become alerts here; the other sources store their own.
 """
 
-import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
@@ -46,6 +45,7 @@ from tallystick.services.books.database.store.encryption import (
 from tallystick.services.books.database.store.fraud_tables import NOTICES
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.db.changes import Topic
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 DEADLINE_MS: Final = 30 * 86_400_000
@@ -87,8 +87,9 @@ async def run_alert_filing_loop(books: Books) -> None:
     logged_entries: dict[int, int] = {}
     heads_query = select(HEADS).where(HEADS.c.entries > 0)
     last_error = ""
+    changes = books.database.watch(Topic.RECORDS)
     while True:
-        await asyncio.sleep(INTERVAL_S)
+        await changes.wait(interval_s=INTERVAL_S)
         try:
             await file_alerts(books, unix_ms())
             rows = await books.database.read(

@@ -21,7 +21,7 @@ from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.payments.approvals.queries import build_views
 from tallystick.services.personal_data.vault import Vault
 
-POLL_INTERVAL_S: Final = 1.0
+POLL_INTERVAL_S: Final = 5.0
 CHECKED_MAX: Final = 500
 """Maximum number of approvals per transaction."""
 

@@ -14,6 +14,7 @@ from tallystick.services.db import changes, leases, session_monitor
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.db.connections import open_database
 from tallystick.services.db.leases import Lease, read_clock_ms
+from tests.books.changes import wait_until_listening
 from tests.books.postgres import server, url
 
 __all__ = ["server", "url"]
@@ -34,13 +35,6 @@ async def open_pair(url):
     finally:
         await writer.close()
         await reader.close()
-
-
-async def wait_until_listening(database):
-    watch = database.watch(Topic.LEASE)
-    async with asyncio.timeout(DEADLINE_S):
-        while not database._changes.is_connected:
-            await watch.wait()
 
 
 async def expect_wakeup(watch):

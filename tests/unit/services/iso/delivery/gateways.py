@@ -127,7 +127,6 @@ class GatewayHarness:
             self.sender,
             gate,
             clock,
-            on_stored=lambda: self.delivery.wake(),  # noqa: PLW0108  # it does not exist yet
         )
         self.lost_messages = LostMessages(self.books, self.sender, self.bank, clock)
         self.outbox = Outbox(self.database, clock, self.folder)

@@ -5,6 +5,7 @@ import asyncio
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.delivery import inbound_delivery
+from tests.books.changes import wait_until_listening
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
 
@@ -47,6 +48,7 @@ async def test_idle_delivery_resumes_when_a_message_is_stored(fake_ledger, tmp_p
     monkeypatch.setattr(inbound_delivery, "IDLE_POLL_S", 3_600)
     payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        await wait_until_listening(birch.delivery._books.database)
         idle_wait = asyncio.create_task(birch.delivery._wait_for_message())
         await asyncio.wait([idle_wait], timeout=0.1)
         assert not idle_wait.done()
