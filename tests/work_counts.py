@@ -4,8 +4,8 @@
         await process_one_batch()
     assert work.counts == {"reads": 2, "durable commits": 1, ...}, work.describe()
 
-Transactions, statements and encryptions are those of the given database and vault. Thread jobs and
-fsyncs are those of the whole process. An `executemany` is one statement.
+Transactions, statements and encryptions are those of the given database and vault. Thread jobs are
+those that the calling thread starts. An `executemany` is one statement.
 """
 
 import os
@@ -14,7 +14,8 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import wraps
-from threading import Lock
+from pathlib import Path
+from threading import Lock, get_ident
 
 import pytest
 from sqlalchemy import event
@@ -42,10 +43,10 @@ class Work:
 
 
 @contextmanager
-def count_work(database, vault=None) -> Iterator[Work]:
+def count_work(database, vault=None, folder="") -> Iterator[Work]:
     """Count "reads", "commits" (not durable), "durable commits", "statements", "fsyncs" (of files
     and folders) and "thread jobs". With a vault, also count "key reads", "key commits", "key
-    statements", "encryptions" and "decryptions".
+    statements", "encryptions" and "decryptions". With a folder, count only the fsyncs below it.
     """
     work = Work()
     with pytest.MonkeyPatch.context() as patch:
@@ -57,14 +58,15 @@ def count_work(database, vault=None) -> Iterator[Work]:
                 _count_transactions(patch, work, vault.keys, method, kind, "key statements")
             for method, kind in ("encrypt_many", "encryptions"), ("decrypt_many", "decryptions"):
                 _count_records(patch, work, vault, method, kind)
-        fsync, submit = os.fsync, ThreadPoolExecutor.submit
+        fsync, submit, thread = os.fsync, ThreadPoolExecutor.submit, get_ident()
 
         def count_fsync(handle):
-            work.add("fsyncs")
+            if not folder or Path(f"/proc/self/fd/{handle}").readlink().is_relative_to(folder):
+                work.add("fsyncs")
             return fsync(handle)
 
         def count_job(executor, job, /, *arguments, **options):
-            if executor._thread_name_prefix != "files":  # these only run the fsyncs
+            if get_ident() == thread:
                 work.add("thread jobs", _get_name(next(iter(getattr(job, "args", ())), job)))
             return submit(executor, job, *arguments, **options)
 

@@ -65,7 +65,7 @@ DECLARATION_END: Final = b"?>\n"
 ERROR_STYLE: Final = ErrorStyle(
     failed="The gateway failed to process the request. See its log for the cause.",
     stopped="The gateway's database is unavailable, or the gateway is shutting down.",
-    no_effect_note="No part of the request was accepted.",
+    no_effect_note="No part of the request was accepted. Earlier requests are not affected.",
     unknown_outcome_note="The message may have been accepted. It is safe to resend it: it is paid at most once.",
 )
 
@@ -180,13 +180,13 @@ async def _submit_messages(request: web.Request) -> web.Response:
     with tracing.trace_request("POST /v1/iso20022", traceparent) as traces:
         parent = traces.get(tracing.REQUEST, traceparent)
         body = await request.read()
-        result = await parts.intake.ingest_request(body, parent)
+        result = await parts.intake.ingest_request(body, parent, parts.worker.is_overloaded)
         if result.rejection is not None:
             refusal = await parts.answers.reject_file(
                 result.rejection, "request", in_folder=False, start=body
             )
             return web.Response(status=422, body=refusal, content_type=XML)
-        parts.worker.wake(result.numbers)
+        parts.worker.accept(result, is_request=True)
         deadline_s = time.monotonic() + parts.answer_s
         if not result.repeated:  # the worker passes the responses on, which saves a read
             timeout_s = min(FIRST_POLL_S, parts.answer_s)

@@ -86,7 +86,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.network_file import NetworkFile
 
-REQUESTS_PER_S: Final = 500
+REQUESTS_PER_S: Final = 2_000
 """The request rate limit per principal."""
 GC_THRESHOLDS: Final = (10_000, 2, 2)
 """Garbage collector thresholds. Requests and queries leave reference cycles behind, which would
@@ -191,7 +191,7 @@ async def _assemble_gateway(
     worker = _build_worker(config, database, vault, responses, inquiries)
     intake = _build_intake(database, vault, reporter.zone, inquiries)
     await intake.begin()
-    inbox = Inbox(config.folder / "in", intake, responses, worker.wake)
+    inbox = Inbox(config.folder / "in", intake, responses, worker.accept)
     components = bank, database, intake, inbox, responses, worker, metrics, registry, outbox, vault
     options = config.answer_s, config.token, inquiries.build_status_report, bool(config.hub_token)
     api_parts = GatewayApiDependencies(*components, *options)
@@ -264,9 +264,10 @@ def _build_intake(
 ) -> Intake:
     find_reused_msg_id = inquiries.ledger.claims.find_reused_msg_id
     should_accept_early = inquiries.finder.processor.should_accept_early
-    reserve_ms = CLAIM_MS if _is_shared(database) else 0
+    account = inquiries.ledger.wallet.account if _is_shared(database) else None
+    reserve_ms = CLAIM_MS if account else 0
     return Intake(
-        database, vault, unix_ms, zone, find_reused_msg_id, should_accept_early, reserve_ms
+        database, vault, unix_ms, zone, find_reused_msg_id, should_accept_early, reserve_ms, account
     )
 
 

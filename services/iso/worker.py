@@ -1,7 +1,7 @@
 """Processes stored messages in batches until each has a final response.
 
-The worker keeps no state, so another process can take over at any time. With several instances, it
-claims its messages. A claim only saves work, because `message_store` and the ledger decide.
+All state is in the store, so another process can take over at any time. With several instances, the
+worker claims its messages. A claim only saves work, because `message_store` and the ledger decide.
 """
 
 import asyncio
@@ -10,17 +10,20 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final, Protocol
 
 import structlog
 
 from tallystick.common import tracing
+from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.app.reader import sleep_unless_stopped
 from tallystick.services.books.database.store import payment_traces
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.responder import InquiryResults
+from tallystick.services.iso.intake.file_intake import IntakeResult
 from tallystick.services.iso.messages.message_ids import is_payment_message, list_message_keys
 from tallystick.services.iso.messages.payment_log import log_retry
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
@@ -48,9 +51,15 @@ CLAIM_MS: Final = 2_500
 """How long a claim lasts without renewal. After that, another instance takes the message."""
 RENEW_INTERVAL_S: Final = 1.0
 PARTIAL_BATCH_WAIT_S: Final = 0.5
-"""How long a batch that is not full may run alone. Messages that arrive meanwhile share the next
-batch, instead of each paying for its own requests and commits.
+"""The longest wait for a batch that is not full to reach the ledger, and for the one before it to
+end. Messages that arrive meanwhile share the next batch's requests and commits.
 """
+UNREAD_MS_MAX: Final = 1_000
+"""The age up to which a new message is processed without reading its row, and so without a claim.
+The intake's reservation must last until the first renewal.
+"""
+ADMITTED_MAX: Final = 2 * BATCH_SIZE
+"""Number of requests' messages that await their first pass, at which new payments are refused."""
 RECHECK_MS: Final = 5_000
 """Delay before rechecking a message whose outcome is unknown."""
 FIRST_RECHECK_MS: Final = 500
@@ -107,6 +116,14 @@ class GatewayWorker:
         """When the batch of each message began."""
         self._reserved: list[int] = []
         """The messages of this instance's requests, which other instances do not see yet."""
+        self._parsed: dict[int, PaymentWithRow] = {}
+        """The messages that this instance has just stored, oldest first."""
+        self._admitted: set[int] = set()
+        """The messages of small requests whose first pass has not ended."""
+        self._submitted: dict[int, asyncio.Event] = {}
+        """Set once the latest batch waits for the ledger, by the numbers of its messages."""
+        self._poll_s = 0.0
+        """When the store is next read for due messages."""
         self._wakeup = asyncio.Event()
         self._pending_reports = CallBatcher(self._report_pending_groups, BATCH_SIZE)
         self._error = ""
@@ -131,11 +148,29 @@ class GatewayWorker:
         oldest_s = min(self._in_progress.values(), default=time.monotonic())
         return bool(self._parts.shared_account) and time.monotonic() - oldest_s > RENEW_INTERVAL_S
 
+    @property
+    def is_overloaded(self) -> bool:
+        """Whether requests have brought more messages than the worker keeps up with."""
+        return len(self._admitted) >= ADMITTED_MAX
+
     def wake(self, reserved: Sequence[int] = ()) -> None:
-        """Wake the worker because new messages have been stored."""
+        """Wake the worker because messages in the store are due."""
         if self._parts.shared_account is not None:
             self._reserved += reserved
+        self._poll_s = 0.0
         self._wakeup.set()
+
+    def accept(self, result: IntakeResult, is_request: bool = False) -> None:
+        """Take the messages that this instance's intake has just stored."""
+        new = {pair[0].number: pair for pair in result.messages}
+        new = {number: pair for number, pair in new.items() if number not in self._in_progress}
+        if is_request:
+            self._admitted.update(new)
+        if new and len(self._parsed) < ACTIVE_MAX:
+            self._parsed |= new
+            self._wakeup.set()
+        elif result.new:
+            self.wake(result.numbers)
 
     async def run(self) -> None:
         """Process due messages until cancelled."""
@@ -143,15 +178,42 @@ class GatewayWorker:
             group.create_task(self._report_overdue_periodically())
             if self._parts.shared_account is not None:
                 group.create_task(self._renew_claims_periodically())
+            previous: asyncio.Task[None] | None = None
             while True:
                 self._wakeup.clear()
-                if not self._has_capacity() or not (rows := await self._read_due_messages()):
+                if not self._has_capacity():
                     await sleep_unless_stopped(POLL_INTERVAL_S, self._wakeup)
-                    continue
-                self._in_progress |= dict.fromkeys((row.number for row in rows), time.monotonic())
-                task = group.create_task(self._process_batch(rows))
-                if len(rows) < BATCH_SIZE:
-                    await asyncio.wait([task], timeout=PARTIAL_BATCH_WAIT_S)
+                elif rows := await self._select_batch():
+                    numbers, submitted = [row.number for row in rows], asyncio.Event()
+                    self._in_progress |= dict.fromkeys(numbers, time.monotonic())
+                    self._submitted = dict.fromkeys(numbers, submitted)
+                    task = group.create_task(self._process_batch(rows))
+                    wait_s = PARTIAL_BATCH_WAIT_S if len(rows) < BATCH_SIZE else 0
+                    with suppress(TimeoutError):  # the task has always started by then
+                        async with asyncio.timeout(wait_s):
+                            await submitted.wait()
+                            if previous is not None:
+                                await asyncio.wait([previous])
+                    previous = task
+                elif not self._parsed:
+                    await sleep_unless_stopped(self._poll_s - time.monotonic(), self._wakeup)
+
+    async def _select_batch(self) -> list[message_store.MessageRow]:
+        """Return the next messages. New ones skip the store unless older ones may be due there."""
+        fresh = [row for row, _ in islice(self._parsed.values(), BATCH_SIZE)]
+        is_recent = not fresh or self._parts.now_ms() - fresh[0].came_ms < UNREAD_MS_MAX
+        if is_recent and time.monotonic() < self._poll_s and not (fresh and self._is_impaired):
+            return fresh
+        self._poll_s = time.monotonic() + POLL_INTERVAL_S
+        waiting = self._admitted | self._parsed.keys()
+        rows = await self._read_due_messages()
+        if len(rows) == BATCH_SIZE or self._reserved:
+            self._poll_s = 0.0
+        else:  # the others were taken by another instance, erased, or left to a later poll
+            for number in waiting.difference(self._in_progress, (row.number for row in rows)):
+                self._admitted.discard(number)
+                self._parsed.pop(number, None)
+        return rows
 
     def begin_draining(self) -> None:
         """Leave all messages to the other instances, except those of this instance's requests."""
@@ -160,7 +222,9 @@ class GatewayWorker:
     async def finish_batches(self) -> None:
         """Give the running batches time to end, so that no message waits for a claim."""
         deadline_s = time.monotonic() + CLAIM_MS / 1_000
-        while self._parts.shared_account and self._in_progress and time.monotonic() < deadline_s:  # noqa: ASYNC110
+        while self._parts.shared_account and time.monotonic() < deadline_s:
+            if not (self._in_progress or self._parsed):
+                return
             await asyncio.sleep(0.05)
 
     def _has_capacity(self) -> bool:
@@ -214,6 +278,8 @@ class GatewayWorker:
                     message_store.read_due_messages, now_ms, BATCH_SIZE, busy
                 )
             reserved, self._reserved = self._reserved[:BATCH_SIZE], self._reserved[BATCH_SIZE:]
+            fresh = (row for row, _ in islice(self._parsed.values(), BATCH_SIZE))
+            reserved += [row.number for row in fresh if now_ms - row.came_ms < CLAIM_MS]
             # An instance that cannot pay takes only what the others have left for a while.
             due_ms, reserved = (now_ms - CLAIM_MS, []) if self._is_impaired else (now_ms, reserved)
             claim = (
@@ -252,10 +318,16 @@ class GatewayWorker:
                         message_store.reschedule, [rows[0].number], retry_ms
                     )
         finally:
+            self._mark_submitted(rows[0].number)
             if not self._has_capacity():
                 self._wakeup.set()
             for row in rows:
                 self._in_progress.pop(row.number, None)
+                self._admitted.discard(row.number)
+
+    def _mark_submitted(self, number: int) -> None:
+        if submitted := self._submitted.get(number):
+            submitted.set()
 
     def _record_error(self, error: Exception) -> None:
         if self._error != str(error):
@@ -264,8 +336,16 @@ class GatewayWorker:
 
     async def _dispatch_messages(self, rows: Sequence[message_store.MessageRow]) -> None:
         parts = self._parts
-        decrypted = await asyncio.to_thread(message_store.decrypt_intact_rows, parts.vault, rows)
-        if corrupt := sorted({row.number for row in rows} - {row.number for row, _ in decrypted}):
+        messages: dict[int, Message | None] = {}
+        for row in rows:
+            stored, parsed = self._parsed.pop(row.number, (row, None))
+            if parsed is not None and stored.sealed == row.sealed and is_payment_message(parsed):
+                messages[row.number] = parsed
+        if unread := [row for row in rows if row.number not in messages]:
+            pairs = await asyncio.to_thread(message_store.decrypt_intact_rows, parts.vault, unread)
+            messages |= {row.number: message for row, message in pairs}
+        decrypted = [(row, messages[row.number]) for row in rows if row.number in messages]
+        if corrupt := sorted({row.number for row in rows} - messages.keys()):
             log.error("stored messages are corrupt; resend them", numbers=corrupt)
             for key in (row.key for row in rows if row.number in corrupt):
                 log_retry(key, "The stored message is corrupt.")
@@ -345,6 +425,7 @@ class GatewayWorker:
         unassigned: list[PaymentWithRow] = []
         async with aclosing(parts.processor.pay(list(payments.values()))) as reports:
             async for verdicts in reports:
+                self._mark_submitted(next(iter(payments)))
                 latest_statuses |= verdicts
                 final_statuses = []
                 for number, verdict in verdicts.items():
@@ -372,10 +453,15 @@ class GatewayWorker:
             delay_ms = min(HELD_RECHECK_MS_MAX, steps * RECHECK_MS)
             is_new = age_ms < RECHECK_MS and not (verdict.is_waiting or verdict.is_warning)
             by_delay[FIRST_RECHECK_MS if is_new else delay_ms].append(number)
-        await parts.answers.send_pending_statuses(pending)
+        if pending:
+            unanswered = await parts.answers.list_unanswered([item[0].number for item in pending])
+            pending = [item for item in pending if item[0].number in unanswered]
+            await parts.answers.send_pending_statuses(pending)
         await parts.answers.send_warnings(warnings)
         for delay_ms, numbers in by_delay.items():
             await parts.database.write(message_store.reschedule, numbers, now_ms + delay_ms)
+            self._poll_s = min(self._poll_s, time.monotonic() + delay_ms / 1_000)
+            self._wakeup.set()
 
     async def report_pending(self, rows: Sequence[message_store.MessageRow]) -> None:
         """Report PDNG for those of these payments that have no response yet.
@@ -387,7 +473,9 @@ class GatewayWorker:
     async def _report_pending_groups(
         self, groups: Sequence[Sequence[message_store.MessageRow]]
     ) -> AsyncGenerator[None, None]:
-        rows = list({row.number: row for group in groups for row in group}.values())
+        by_number = {row.number: row for group in groups for row in group}
+        unanswered = await self._parts.answers.list_unanswered(list(by_number))
+        rows = [row for number, row in by_number.items() if number in unanswered]
         decrypted = await asyncio.to_thread(
             message_store.decrypt_intact_rows, self._parts.vault, rows
         )

@@ -154,7 +154,8 @@ class HubBank:
         check = CustomerCheck(
             self.books, self.vault, ALDER, OWN_AGENT, self.limits, lambda: self.ledger.now_ms
         )
-        verdicts = await check.find_rejections(self.settlement.account, orders)
+        verdicts, unsaved = await check.find_rejections(self.settlement.account, orders)
+        await self.database.write(add_customer_payments, list(unsaved.values()))
         return [verdicts[order.id].reason if order.id in verdicts else None for order in orders]
 
     def make_payment(self, payer, amount_minor: int, id_=None, payee=None) -> bytes:

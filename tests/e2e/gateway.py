@@ -17,14 +17,22 @@ from tallystick.network.iso20022.values import StatusReport
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.instance import RunningGateway
+from tallystick.services.iso.interbank.envelope import MessageAcknowledgement
 from tallystick.services.iso.service import open_gateway
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
 from tallystick.testing import RunningNetwork
 from tests.unit.network.iso20022.samples import UETR, agent_xml, sample_document
 
 
 def build_message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> str:
     return sample_document(name).replace(UETR, uetr).replace("1250.75", amount)
+
+
+def build_evidence(bank: int, payment, root: bytes) -> Row:
+    """Return what a fake sender reports for a message that the other bank has accepted."""
+    key, word = Key(Side.GIVEN, bank, payment.payment), MessageAcknowledgement(1, root, root * 2)
+    return Row(key, root, payment.people, b"", word, None, State.ENDED)
 
 
 class GatewayDriver:

@@ -148,10 +148,11 @@ def expire_approvals(patch: pytest.MonkeyPatch) -> None:
 async def test_large_payment_is_screened_and_paid_after_its_approval(net, gateway_dir, monkeypatch):
     screened = []
 
-    async def record_screening(_, payer, payments, until_ms):
+    def record_screening(_, connection, payer, payments, until_ms):
         screened.extend(row.key for row, _ in payments)
+        return []
 
-    monkeypatch.setattr(MessageScreening, "screen_outgoing", record_screening)
+    monkeypatch.setattr(MessageScreening, "add_outgoing_requests", record_screening)
     uetr, balance = str(uuid.uuid4()), await fetch_payee_balance(net)
     async with run_waiting_gateway(gateway_dir) as hub:
         treasurer = Treasurer(net, hub)

@@ -23,7 +23,6 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.http_client import OutboxClient, download_outbox
-from tallystick.services.iso.payment import duplicate_check
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.testing import RunningNetwork, running_network
@@ -36,7 +35,13 @@ from tallystick.wallet.payment_requests.refunds import fetch_refund_totals
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
 from tests.books.postgres import server
 from tests.e2e.credentials import issue_bound_token
-from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway, write_token_file
+from tests.e2e.gateway import (
+    build_evidence,
+    build_message,
+    fetch_payee_balance,
+    run_gateway,
+    write_token_file,
+)
 
 __all__ = ["server"]
 
@@ -145,7 +150,7 @@ async def test_held_payment_carries_message_root_and_announced_deadline(net, gat
     class FakeInterbankSender:
         async def hand_over(self, bank, payments):
             announced.extend(payments)
-            return [root]
+            return [build_evidence(bank, payments[0], root)]
 
     async with run_gateway(gateway_dir, may_wait=True) as gateway, net.wallet("bank-a") as bank:
         gateway.gateway.worker._parts.processor._sender = FakeInterbankSender()
@@ -288,8 +293,8 @@ async def test_incoming_return_cannot_be_returned(net, gateway_dir, books, uetr)
 async def test_books_service_still_reports_refusal_after_pruning(
     net, gateway_dir, books, uetr, monkeypatch
 ):
-    async def report_all_used(*arguments):
-        return set(arguments[-1])
+    async def report_no_history(*_):
+        return set(), False
 
     async def report_pruned(*_):
         return NoOutcome(Word.LEDGER)
@@ -302,7 +307,7 @@ async def test_books_service_still_reports_refusal_after_pruning(
     async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
     await wait_until_indexed(net)
-    monkeypatch.setattr(duplicate_check, "find_possibly_used", report_all_used)
+    monkeypatch.setattr(UsedIds, "find_candidates", report_no_history)
     monkeypatch.setattr(UsedIds, "outcome_ever", report_pruned)
     monkeypatch.delattr(Wallet, "submit_many")  # the ledger no longer reserves the ids
     async with run_gateway(gateway_dir, books=books) as gateway:
@@ -371,7 +376,7 @@ async def test_unresponsive_bank_does_not_delay_other_payments(gateway_dir, uetr
         async def hand_over(self, bank, payments):
             if payments[0].payment == derive_payment_id("pacs.008", uetr):
                 await answered.wait()
-            return [b"\1" * 32]
+            return [build_evidence(bank, payments[0], b"\1" * 32)]
 
     async with run_gateway(gateway_dir) as gateway:
         parts = gateway.gateway.worker._parts

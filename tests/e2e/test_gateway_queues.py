@@ -24,7 +24,7 @@ from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.store import message_store
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import RefundTooLarge
-from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
+from tests.e2e.gateway import build_evidence, build_message, fetch_payee_balance, run_gateway
 from tests.unit.network.iso20022.samples import DAY, sample_document
 
 RECALL, STATUS, RETURN = "camt.056.001.08", "pacs.028.001.03", "pacs.004.001.09"
@@ -117,7 +117,7 @@ async def test_queued_payment_is_pending_then_settles_once(net, gateway_dir, bac
     class FakeInterbankSender:
         async def hand_over(self, bank, payments):
             announced.extend(payments)
-            return [root]
+            return [build_evidence(bank, payments[0], root)]
 
     order = build_message(uetr).replace(
         "</IntrBkSttlmDt>", "</IntrBkSttlmDt><SttlmPrty>URGT</SttlmPrty>"

@@ -127,8 +127,8 @@ async def test_gateway_waits_while_payment_history_is_unavailable(gateway_dir, m
         looked_up_ids.append(id_)
         raise Unreachable("no node answers")
 
-    async def report_all_used(*arguments):
-        return set(arguments[-1])
+    async def report_all_used(_, account, ids, seconds):
+        return set(ids), True
 
     async def report_pruned(*_):
         return NoOutcome(Word.LEDGER)
@@ -137,7 +137,7 @@ async def test_gateway_waits_while_payment_history_is_unavailable(gateway_dir, m
         build_message(str(uuid.uuid4())) for _ in range(2 * duplicate_check.CONCURRENT_LOOKUPS_MAX)
     ]
     async with run_gateway(gateway_dir) as gateway:
-        monkeypatch.setattr(duplicate_check, "find_possibly_used", report_all_used)
+        monkeypatch.setattr(UsedIds, "find_candidates", report_all_used)
         monkeypatch.setattr(UsedIds, "outcome_ever", raise_unreachable)
         texts[0] = texts[0].replace("BANKFRPP", "NEWBFRPP")
         assert await gateway.answers(*texts) == ["PDNG"] * len(texts)

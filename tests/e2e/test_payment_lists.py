@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import parse_id
-from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments, find_possibly_used
+from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments
 from tests.unit.wallet.cli_harness import make_wallet_app
 
 LINE_COUNT = 40
@@ -66,7 +66,7 @@ async def test_bulk_lookup_finds_used_and_settled_ids(net: RunningNetwork) -> No
     ids = [parse_id(f"{number:03}") for number in range(LINE_COUNT + 10)]
     payer, payee = net.account("bank-a"), net.account("bank-b")
     async with net.wallet("bank-a") as wallet:
-        used = await find_possibly_used(wallet.endpoints, wallet.checker, payer, ids)
+        used, _ = await wallet.used_ids.find_candidates(payer, ids)
         settled = await fetch_settled_payments(
             wallet.endpoints, wallet.checker, wallet.digester, payer, ids
         )

@@ -14,11 +14,12 @@ a duplicate of any payment made since the lookup.
 import asyncio
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -42,6 +43,8 @@ from tallystick.wallet.verification.response_checks import Checker
 if TYPE_CHECKING:
     from tallystick.wallet.history.client import BooksClient
     from tallystick.wallet.reads.node_reader import Reader
+
+T = TypeVar("T")
 
 HEDGE_AFTER_S: Final = 0.3
 """Seconds to wait for a node before also querying the next one."""
@@ -156,6 +159,40 @@ class UsedIds:
             Unreachable: Too few servers responded within `timeout_s` (by default
                 `Timeouts.unreachable_s`). Do not sign.
         """
+        return await self._retry(partial(self._look_up_once, account, id_), timeout_s)
+
+    async def find_candidates(
+        self, account: AccountId, ids: Sequence[bytes], timeout_s: float | None = None
+    ) -> tuple[set[bytes], bool]:
+        """Ask f+1 validators at once which of these ids an account may have used.
+
+        Returns:
+            Those ids, or all if the validators cannot tell, and whether the result covers the full
+            history. Only a caller that `has_own_history` gets one that does not.
+
+        Raises:
+            Unreachable: Too few validators responded within `timeout_s`.
+        """
+
+        async def look_up(batch: Sequence[PaymentId]) -> _MergedLookup:
+            lookup = _MergedLookup(self._endpoints, self._checker, account, batch)
+            lookup.accepts_pruned = self.has_own_history
+            await lookup.run()
+            if not lookup.has_quorum:
+                raise Unreachable(lookup.last_failure or "too few validators responded")
+            return lookup
+
+        candidates, is_complete = set[bytes](), True
+        for start in range(0, len(ids), IDS_MAX):
+            batch = [PaymentId(id_) for id_ in ids[start : start + IDS_MAX]]
+            lookup = await self._retry(partial(look_up, batch), timeout_s)
+            is_refused = not lookup.has_unused_quorum
+            candidates.update(id_ for id_ in batch if is_refused or id_.hex() in lookup.used_ids)
+            is_complete &= not lookup.pruned
+        return candidates, is_complete
+
+    async def _retry(self, look_up: Callable[[], Awaitable[T]], timeout_s: float | None) -> T:
+        """Repeat a lookup, with growing pauses, while too few servers respond."""
         timeouts = self._endpoints.patience
         limit_s = timeouts.unreachable_s if timeout_s is None else timeout_s
         deadline_s = time.monotonic() + limit_s
@@ -163,7 +200,7 @@ class UsedIds:
         while True:
             self._active_lookups += 1
             try:
-                return await self._look_up_once(account, id_)
+                return await look_up()
             except Unreachable as error:
                 if self._endpoints.closed or time.monotonic() + pause_s >= deadline_s:
                     message = f"{LOOKUP_FAILED} ({error.message})"
@@ -428,18 +465,20 @@ class _MergedLookup(_ValidatorLookup):
         super().__init__(endpoints, checker, account, ids[0])
         self._body = msgspec.json.encode({"ids": [payment_id.hex() for payment_id in ids]})
         self.used_ids: set[str] = set()
+        self.accepts_pruned = False
 
     async def _send_request(self, endpoint: Endpoint) -> HttpAnswer:
         path = f"/v1/accounts/{self._account.hex()}/ids"
         return await self._endpoints.call(endpoint, "POST", path, body=self._body)
 
     def _handle_response(self, http_response: HttpAnswer) -> None:
-        # An older release lacks the route, and a customer's token may not use it.
-        with suppress(NotFound, Denied):
-            response = read_json(http_response, UsedIdsResponse)
-            self.used_ids.update(response.used)
-            if response.complete:
-                self._unused_keys.add(http_response.key)
+        if 400 <= http_response.status < 500 and http_response.status != 429:
+            return  # an older release lacks the route, and a customer's token may not use it
+        response = read_json(http_response, UsedIdsResponse)
+        self.used_ids.update(response.used)
+        if response.complete or self.accepts_pruned:
+            self._unused_keys.add(http_response.key)
+            self.pruned |= not response.complete
 
 
 class _PrunedProblem(msgspec.Struct, frozen=True):

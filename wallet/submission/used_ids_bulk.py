@@ -1,10 +1,9 @@
-"""Checks many idempotency keys in a few requests, for payment files with thousands of payments.
+"""Fetches the settled payments of many idempotency keys in a few requests, for payment files.
 
-It finds the ids that may have been used and the payments that settled with them. As in `UsedIds`,
-an id counts as unused only if f+1 validators say so. Other outcomes must be looked up individually.
+`UsedIds.find_candidates` selects the ids. Other outcomes must be looked up individually.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -18,14 +17,10 @@ from tallystick.wallet.core.signed_transaction import decode_signed
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import HexText, read_json
-from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
 IDS_MAX: Final = 2_048
 """Maximum ids per request, which is the nodes' limit."""
-
-ROUNDS_BEHIND_A_BALANCER: Final = 4
-"""Rounds of requests to a load balancer, to collect responses from enough different nodes."""
 
 
 class UsedIdsResponse(Struct, frozen=True):
@@ -35,25 +30,6 @@ class UsedIdsResponse(Struct, frozen=True):
     complete: bool
     transactions: tuple[HexText, ...] = ()
     bundles: tuple[HexText, ...] = ()
-
-
-async def find_possibly_used(
-    endpoints: Endpoints, checker: Checker, account: bytes, ids: Sequence[bytes]
-) -> set[bytes]:
-    """Return those of the given payment ids that the account may already have used. Every other id
-    is confirmed as unused by f+1 validators that have the full history.
-
-    If too few validators can answer, all unchecked ids are returned. That happens with older
-    releases, pruned nodes, or a token without read access.
-    """
-    used_ids: set[bytes] = set()
-    for start in range(0, len(ids), IDS_MAX):
-        batch = ids[start : start + IDS_MAX]
-        used_in_batch = await _fetch_used_ids(endpoints, checker, account, batch)
-        if used_in_batch is None:
-            return used_ids | set(ids[start:])
-        used_ids |= used_in_batch
-    return used_ids
 
 
 async def fetch_settled_payments(
@@ -82,9 +58,7 @@ async def _fetch_settled_batch(
     """
     for endpoint in endpoints.ordered():
         with suppress(Silent, WalletError):
-            http_response = await _post_id_lookup(
-                endpoints, endpoint, account, ids, "?receipts=yes"
-            )
+            http_response = await _post_id_lookup(endpoints, endpoint, account, ids)
             response = read_json(http_response, UsedIdsResponse)
             payments = await checker.run(
                 _verify_settled, endpoint.name, checker, digester, account, response
@@ -115,40 +89,10 @@ def _verify_settled(
     return payments
 
 
-async def _fetch_used_ids(
-    endpoints: Endpoints, checker: Checker, account: bytes, ids: Sequence[bytes]
-) -> set[bytes] | None:
-    """Return the union of the ids that f+1 validators report as used, or None if too few
-    respond.
-    """
-    quorum = ResponseQuorum(checker, endpoints)
-    responded_keys: set[bytes] = set()
-    used_ids: set[bytes] = set()
-    for endpoint in _iter_endpoints(endpoints):
-        with suppress(Silent, WalletError):
-            http_response = await _post_id_lookup(endpoints, endpoint, account, ids)
-            response = read_json(http_response, UsedIdsResponse)
-            if response.complete:
-                responded_keys.add(http_response.key)
-                used_ids |= {bytes.fromhex(hex_id) for hex_id in response.used}
-        if quorum.is_reached(responded_keys):
-            return used_ids
-    return None
-
-
-def _iter_endpoints(endpoints: Endpoints) -> Iterator[Endpoint]:
-    for _ in range(ROUNDS_BEHIND_A_BALANCER if endpoints.balanced else 1):
-        yield from endpoints.ordered()
-
-
 async def _post_id_lookup(
-    endpoints: Endpoints,
-    endpoint: Endpoint,
-    account: bytes,
-    ids: Sequence[bytes],
-    query: str = "",
+    endpoints: Endpoints, endpoint: Endpoint, account: bytes, ids: Sequence[bytes]
 ) -> HttpAnswer:
-    path = f"/v1/accounts/{account.hex()}/ids{query}"
+    path = f"/v1/accounts/{account.hex()}/ids?receipts=yes"
     body = msgspec.json.encode({"ids": [id_.hex() for id_ in ids]})
     if not endpoints.balanced:
         return await endpoints.call(endpoint, "POST", path, body=body)

@@ -38,7 +38,7 @@ from tallystick.wallet.core.reformatted_ids import iter_former_spellings
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_as_sent, line_for_attempt
 from tallystick.wallet.core.tx_builder import has_same_intent, parse_id
 from tallystick.wallet.submission.used_ids import NoOutcome
-from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments, find_possibly_used
+from tallystick.wallet.submission.used_ids_bulk import fetch_settled_payments
 
 CONCURRENT_LOOKUPS_MAX: Final = 16
 """Maximum number of concurrent lookups."""
@@ -122,7 +122,7 @@ async def _look_up_in_bulk(
         by_account[account].append(payment_id)
     remaining_keys: list[Key] = []
     for account, ids in by_account.items():
-        used_ids = await find_possibly_used(wallet.endpoints, wallet.checker, account, ids)
+        used_ids, _ = await wallet.used_ids.find_candidates(AccountId(account), ids)
         settled_by_id = await fetch_settled_payments(
             wallet.endpoints, wallet.checker, wallet.digester, account, [*used_ids]
         )

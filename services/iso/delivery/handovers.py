@@ -19,6 +19,7 @@ from tallystick.services.iso.delivery.sender import (
     OutboundNotice,
     OutboundPayment,
 )
+from tallystick.services.iso.store.interbank_store import Row
 
 WAIT_S: Final = 2.0
 """How long the caller waits for a call, plus `WAIT_PER_MESSAGE_S` for each message in it."""
@@ -39,7 +40,7 @@ class TimeLimitedSender:
 
     def __init__(self, sender: InterbankSender, wait_s: float = WAIT_S) -> None:
         self._sender = sender
-        self._payments = _BackgroundCalls[OutboundPayment, bytes](
+        self._payments = _BackgroundCalls[OutboundPayment, Row](
             wait_s, lambda payment: (payment.payment, payment.payee)
         )
         self._notices = _BackgroundCalls[OutboundNotice, None](
@@ -48,18 +49,18 @@ class TimeLimitedSender:
 
     async def hand_over(
         self, bank: int, payments: Sequence[OutboundPayment]
-    ) -> list[bytes | DeliveryFailure]:
+    ) -> list[Row | DeliveryFailure]:
         """Send payment messages to another bank's gateway, but stop waiting if that gateway is
         slow.
 
-        The results are as in `InterbankSender.hand_over`.
+        The results are as in `InterbankSender.send_payments`.
         """
         # A later attempt signs a later deadline, and the receiver must still keep the message then.
         extended = [
             replace(payment, until_ms=payment.until_ms + int(RESULT_TTL_S * 1_000))
             for payment in payments
         ]
-        return await self._payments.run(bank, extended, partial(self._sender.hand_over, bank))
+        return await self._payments.run(bank, extended, partial(self._sender.send_payments, bank))
 
     async def tell(
         self, bank: int, notices: Sequence[OutboundNotice]

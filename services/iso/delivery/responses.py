@@ -95,9 +95,12 @@ class GatewayResponses:
         """Send the final status of these payments, and return whether any response was new."""
         if not verdicts:
             return False
-        return await self.send_final_replies(
-            await asyncio.to_thread(self._build_status_replies, verdicts)
-        )
+        return await self._send_final(partial(self._build_status_replies, verdicts))
+
+    async def list_unanswered(self, numbers: Sequence[int]) -> set[int]:
+        """Return those of these messages that have no response, so that none is built twice."""
+        responses = await self._database.read(message_store.read_responses, numbers)
+        return set(numbers) - responses.keys()
 
     async def send_pending_statuses(
         self, messages: Sequence[tuple[message_store.MessageRow, Message, str]]
@@ -130,7 +133,7 @@ class GatewayResponses:
             stored = message_store.add_interim_responses(connection, encrypted, supersede)
             return [_to_entry(response.id, response.message) for response in stored]
 
-        # Most calls repeat a stored response, so no file is staged in advance.
+        # A call may repeat a stored response, so no file is staged in advance.
         self._count_responses(replies, await self._outbox.add("out", add_interim_responses))
 
     async def send_final_replies(self, replies: Sequence[Reply]) -> bool:
@@ -138,9 +141,14 @@ class GatewayResponses:
 
         A message never gets a second final response.
         """
-        if not replies:
-            return False
-        encrypted = await asyncio.to_thread(self._encrypt_replies, replies)
+        return bool(replies) and await self._send_final(lambda: replies)
+
+    async def _send_final(self, build_replies: Callable[[], Sequence[Reply]]) -> bool:
+        def build_and_encrypt() -> tuple[Sequence[Reply], list[message_store.Answer]]:
+            replies = build_replies()
+            return replies, self._encrypt_replies(replies)
+
+        replies, encrypted = await asyncio.to_thread(build_and_encrypt)
 
         def add_final_responses(connection: Connection) -> list[OutboxEntry]:
             stored = message_store.add_final_responses(connection, encrypted)

@@ -1,8 +1,8 @@
-"""Sends each payment's ISO 20022 message to the payee's bank, and returns a hash commitment to the
-message that the ledger payment must include.
+"""Sends each payment's ISO 20022 message to the payee's bank, and returns its acknowledgement with
+the hash commitment that the ledger payment must include.
 
     outbound = OutboundPayment(payment, payer, payee, "EUR", 1250_75, until_ms, message)
-    roots = await sender.hand_over(bank, [outbound])
+    evidence = await sender.send_payments(bank, [outbound])
 
 A payment is submitted only with such a commitment (its root), which shows that the other bank has
 stored the message. Retrying is always safe, even after a crash, because the other bank returns the
@@ -11,12 +11,12 @@ same commitment for the same message. `receiver` is the other side.
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate
 from secrets import token_bytes
 from time import monotonic
-from typing import Final
+from typing import Final, TypeAlias
 
 from msgspec import structs
 
@@ -50,9 +50,9 @@ from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescript
 from tallystick.services.iso.interbank.trace_header import build_trace_headers
 from tallystick.services.iso.interbank.travel_rule import find_missing_fields
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_store import Key, NewMessage, Side, State
+from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
 from tallystick.services.iso.store.original_payments import read_original_subjects
-from tallystick.services.personal_data.vault import Vault
+from tallystick.services.personal_data.vault import PersonId, Vault
 
 BATCH_BYTES_MIN: Final = 32 * 1024
 """Size below which a batch that fails is not made smaller."""
@@ -81,6 +81,8 @@ class OutboundPayment:
     time in review or in the queue.
     """
     message: Message
+    people: tuple[PersonId, ...] = ()
+    """The message's data subjects, if they are known already."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +110,10 @@ class DeliveryFailure:
         return self.code != ""
 
 
+_Contents: TypeAlias = Mapping[bytes, tuple[Content, tuple[PersonId, ...]]]
+"""The content and the known data subjects of each message that is evidence, by id."""
+_Results: TypeAlias = dict[bytes, Row | DeliveryFailure]
+
 RETRYABLE: Final = ""
 """The reason code of a temporary failure."""
 _NOT_STORED: Final = DeliveryFailure("NOOR", "the payer's gateway does not have the message")
@@ -129,13 +135,13 @@ class InterbankSender:
         """The current size limit of a batch, by bank."""
         self.client = GatewayClient()
 
-    async def hand_over(
+    async def send_payments(
         self, bank: int, payments: Sequence[OutboundPayment]
-    ) -> list[bytes | DeliveryFailure]:
-        """Send any number of payment messages to another bank. For each, return the hash commitment
-        to include in the ledger payment, or why delivery failed.
+    ) -> list[Row | DeliveryFailure]:
+        """Send any number of payment messages to another bank. For each, return the evidence, which
+        the caller must store before it submits the payment, or why delivery failed.
 
-        The commitment goes into the transaction's `payload_root` (`request` in a Payment).
+        The evidence's `root` goes into the transaction's `payload_root` (`request` in a Payment).
         """
         prepared = {
             payment.payment: _find_precheck_failure(payment) or _to_announced_payment(payment)
@@ -144,12 +150,14 @@ class InterbankSender:
         sendable = [
             payment for payment in prepared.values() if isinstance(payment, AnnouncedPayment)
         ]
-        results: dict[bytes, bytes | DeliveryFailure] = {
+        results: _Results = {
             message_id: payment
             for message_id, payment in prepared.items()
             if isinstance(payment, DeliveryFailure)
         }
-        contents = {payment.payment: _require_content(payment.message) for payment in payments}
+        contents = {
+            item.payment: (_require_content(item.message), item.people) for item in payments
+        }
         results |= await self._send_in_batches(bank, sendable, contents)
         return [results[payment.payment] for payment in payments]
 
@@ -161,8 +169,8 @@ class InterbankSender:
             notice.notice: _TOO_LARGE for notice in notices if _is_too_large(notice.message)
         }
         wire_notices = [_to_notice(notice) for notice in notices if notice.notice not in oversized]
-        contents = {notice.notice: _require_content(notice.message) for notice in notices}
-        results = {**oversized, **await self._send_in_batches(bank, wire_notices, contents)}
+        contents = {notice.notice: (_require_content(notice.message), ()) for notice in notices}
+        results = {**oversized, **await self._send_and_store(bank, wire_notices, contents)}
         ordered_results = [results[notice.notice] for notice in notices]
         return [
             result if isinstance(result, DeliveryFailure) else None for result in ordered_results
@@ -192,31 +200,38 @@ class InterbankSender:
         rows = list((await self._database.read(interbank_store.fetch_rows, keys)).values())
         decrypted = await asyncio.to_thread(interbank_store.decrypt_payments, self._vault, rows)
         stored_payments = list(filter(None, decrypted))
-        contents: dict[bytes, Content] = {
-            payment.payment: _require_content(message) for payment, message in stored_payments
+        contents: _Contents = {
+            payment.payment: (_require_content(message), ()) for payment, message in stored_payments
         }
         until_ms = now_ms + 2 * bounds.CLOCK_MS
         announced = [structs.replace(payment, until_ms=until_ms) for payment, _ in stored_payments]
-        results = await self._send_in_batches(bank, announced, contents)
+        results = await self._send_and_store(bank, announced, contents)
         return [_to_resend_status(results.get(message_id, _NOT_STORED)) for message_id in payments]
 
     async def close(self) -> None:
         """Close the connections."""
         await self.client.close()
 
+    async def _send_and_store(
+        self, bank: int, messages: Sequence[AnnouncedPayment | Notice], contents: _Contents
+    ) -> _Results:
+        results = await self._send_in_batches(bank, messages, contents)
+        if rows := {id_: row for id_, row in results.items() if isinstance(row, Row)}:
+            try:
+                await self._database.write_durably(interbank_store.upsert_rows, [*rows.values()])
+            except OperationalError as error:
+                results.update(dict.fromkeys(rows, DeliveryFailure(RETRYABLE, str(error))))
+        return results
+
     async def _send_in_batches(
-        self,
-        bank: int,
-        messages: Sequence[AnnouncedPayment | Notice],
-        contents: dict[bytes, Content],
-    ) -> dict[bytes, bytes | DeliveryFailure]:
-        """Send messages to another bank. For each, return its hash commitment or why delivery
-        failed.
+        self, bank: int, messages: Sequence[AnnouncedPayment | Notice], contents: _Contents
+    ) -> _Results:
+        """Send messages to another bank. For each, return its evidence or why delivery failed.
 
         A slow link cannot carry a full batch within the receiver's timeout. A batch that gets no
         response is therefore retried at a quarter of its size, and quick ones raise the limit.
         """
-        results: dict[bytes, bytes | DeliveryFailure] = {}
+        results: _Results = {}
         failure, deadline_s = _NOT_SENT, monotonic() + SENDING_S_MAX
         while messages and (started_s := monotonic()) < deadline_s:
             limit = self._batch_bytes.get(bank, bounds.BATCH_BYTES_MAX)
@@ -235,17 +250,13 @@ class InterbankSender:
             messages, failure = messages[count:], _NOT_SENT
             if messages and monotonic() - started_s < QUICK_BATCH_S:
                 self._batch_bytes[bank] = min(2 * limit, bounds.BATCH_BYTES_MAX)
-        return dict.fromkeys(_index_messages(_build_batch(messages)), failure) | results
+        return {**dict.fromkeys(_index_messages(_build_batch(messages)), failure), **results}
 
-    async def _send_batch(
-        self, bank: int, batch: Batch, contents: dict[bytes, Content]
-    ) -> dict[bytes, bytes | DeliveryFailure]:
-        """Send one batch, store its acknowledgements, and return the result of each message."""
+    async def _send_batch(self, bank: int, batch: Batch, contents: _Contents) -> _Results:
+        """Send one batch, and return the result of each message."""
         descriptor = await self._descriptors.get_approved_descriptor(bank)
-        own_descriptor = self._own.card
-        envelope = await asyncio.to_thread(
-            encrypt_and_sign_envelope, batch, own_descriptor, self._own.signing_key, descriptor
-        )
+        own_card = self._own.card
+        envelope = encrypt_and_sign_envelope(batch, own_card, self._own.signing_key, descriptor)
         ids = (payment.payment for payment in batch.payments)
         with tracing.trace_call("send message", ids) as traces:
             headers = build_trace_headers(bank, batch, traces)
@@ -253,44 +264,32 @@ class InterbankSender:
         if response.card is not None and response.card.bank == bank:
             await self._descriptors.store_received(response.card)
             descriptor = response.card
-        results = await asyncio.to_thread(
-            _verify_response, batch, response, own_descriptor, descriptor
+        originals = await read_original_subjects(
+            self._database, (contents[item.id][0] for item in response.taken if item.id in contents)
         )
-        await self._store_acknowledged(bank, batch, response, contents)
-        return results
 
-    async def _store_acknowledged(
-        self, bank: int, batch: Batch, response: EnvelopeResponse, contents: dict[bytes, Content]
-    ) -> None:
-        """Store the messages with the other bank's acknowledgements, as evidence."""
-        sent = _index_messages(batch)
-        new_messages = []
-        for accepted in response.taken:
-            if accepted.id not in contents:  # a request for a lost message is not evidence
-                continue
-            message = sent[accepted.id]
-            if isinstance(message, AnnouncedPayment):
-                message = structs.replace(message, salt=accepted.salt)
-            key = Key(Side.GIVEN, bank, accepted.id)
-            new_messages.append(
-                NewMessage(
-                    key,
-                    accepted.root,
-                    contents[accepted.id],
-                    message,
-                    accepted.word,
-                    None,
-                    State.ENDED,
-                )
-            )
-        if new_messages:
-            originals = await read_original_subjects(
-                self._database, (accepted.content for accepted in new_messages)
-            )
-            rows = await asyncio.to_thread(
-                interbank_store.encrypt_messages, self._vault, new_messages, originals
-            )
-            await self._database.write_durably(interbank_store.upsert_rows, rows)
+        def verify_and_encrypt() -> _Results:
+            failures = _verify_response(batch, response, own_card, descriptor)
+            evidence = _build_evidence(bank, batch, response, contents)
+            rows = interbank_store.encrypt_messages(self._vault, evidence, originals)
+            return {**failures, **{row.key.id: row for row in rows}}
+
+        return await asyncio.to_thread(verify_and_encrypt)
+
+
+def _build_evidence(
+    bank: int, batch: Batch, response: EnvelopeResponse, contents: _Contents
+) -> list[NewMessage]:
+    """Return the acknowledged messages. A request for a lost message is not evidence."""
+    sent = _index_messages(batch)
+    evidence = []
+    for accepted in (item for item in response.taken if item.id in contents):
+        message, (content, people) = sent[accepted.id], contents[accepted.id]
+        if isinstance(message, AnnouncedPayment):
+            message = structs.replace(message, salt=accepted.salt)
+        fields = Key(Side.GIVEN, bank, accepted.id), accepted.root, content, message, accepted.word
+        evidence.append(NewMessage(*fields, None, State.ENDED, people))
+    return evidence
 
 
 _TOO_LARGE: Final = DeliveryFailure(
@@ -299,7 +298,7 @@ _TOO_LARGE: Final = DeliveryFailure(
 )
 
 
-def _to_resend_status(result: bytes | DeliveryFailure) -> DeliveryFailure:
+def _to_resend_status(result: Row | DeliveryFailure) -> DeliveryFailure:
     return result if isinstance(result, DeliveryFailure) else _RESENT
 
 
@@ -367,17 +366,15 @@ def _verify_response(
     response: EnvelopeResponse,
     own_descriptor: GatewayDescriptor,
     descriptor: GatewayDescriptor,
-) -> dict[bytes, bytes | DeliveryFailure]:
-    """Verify the other gateway's response, and return each message's hash commitment or why
-    delivery failed.
+) -> dict[bytes, DeliveryFailure]:
+    """Verify the other gateway's acknowledgements, and return for each message of the batch the
+    failure that applies unless it has one.
 
     Raises:
         Refused: An acknowledgement is invalid.
     """
     messages = _index_messages(batch)
-    results = dict[bytes, bytes | DeliveryFailure]()
-    for rejected in response.not_taken:
-        results[rejected.id] = DeliveryFailure(rejected.code, rejected.sentence)
+    results = {item.id: DeliveryFailure(item.code, item.sentence) for item in response.not_taken}
     for accepted in response.taken:
         message = messages.get(accepted.id)
         if message is None or not _is_acknowledged(accepted, message, own_descriptor, descriptor):
@@ -386,7 +383,6 @@ def _verify_response(
                 "match the message"
             )
             raise Refused(RejectReason.BAD_SIGNATURE, detail)
-        results[accepted.id] = accepted.root
     omitted = DeliveryFailure(
         RETRYABLE, f"the gateway of bank {descriptor.bank} omitted this message from its response"
     )

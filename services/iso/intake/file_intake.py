@@ -12,8 +12,10 @@ alone. Between instances, the unique key of a message decides which copy is the 
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime, tzinfo
+from functools import partial
 from itertools import chain, islice, repeat
 from secrets import randbits
 from typing import Final, NamedTuple, TypeVar
@@ -24,8 +26,9 @@ from tallystick.common import tracing
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.messages import Message, iter_messages
-from tallystick.network.proofs.uetr_ids import ids_for_uetr
-from tallystick.network.wire.errors import OperationalError
+from tallystick.network.proofs.uetr_ids import ids_for_uetr, list_attempt_ids
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.store import payment_traces
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.intake.duplicates import (
@@ -38,10 +41,14 @@ from tallystick.services.iso.intake.legacy_orders import LegacyOrders, index_leg
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
 from tallystick.services.iso.messages.execution_dates import FUTURE_DATE, find_future_date_error
 from tallystick.services.iso.messages.file_rejection import FileRejection
-from tallystick.services.iso.messages.message_ids import derive_message_key
-from tallystick.services.iso.store import message_store
+from tallystick.services.iso.messages.message_ids import (
+    derive_message_key,
+    is_payment_message,
+    list_message_keys,
+)
+from tallystick.services.iso.store import message_store, store_ownership
 from tallystick.services.iso.store.call_batcher import CallBatcher
-from tallystick.services.iso.store.order_files import add_file_summaries
+from tallystick.services.iso.store.order_files import add_file_summaries, is_summary
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.stored_messages import NewMessage, encrypt_messages
 from tallystick.services.iso.store.tables import State
@@ -60,6 +67,8 @@ INSERT_ATTEMPTS_MAX: Final = 5
 ABANDONED_MS: Final = 600_000
 """Time without progress after which the messages of a partly read file are deleted."""
 
+OVERLOADED_TEXT: Final = "The gateway is overloaded and stored none of these messages. Resend them."
+
 T = TypeVar("T")
 
 
@@ -74,11 +83,21 @@ class IntakeResult:
     repeated: list[int] = field(default_factory=list)
     """Row numbers of earlier messages that this file repeats with the same content."""
     rejection: FileRejection | None = None
+    messages: list[tuple[message_store.MessageRow, Message]] = field(default_factory=list)
+    """The new messages of a small file, which this instance may process without reading them."""
+
+
+class Upload(NamedTuple):
+    """A small file or request."""
+
+    content: bytes
+    traceparent: str = ""
+    is_overloaded: bool = False
 
 
 class _SmallFile(NamedTuple):
     messages: list[Message]
-    traceparent: str
+    upload: Upload
 
 
 class Intake:
@@ -95,6 +114,7 @@ class Intake:
         find_reused_id: Callable[[Sequence[Message]], Awaitable[Message | None]] | None = None,
         accepts_early: Callable[[Message], Awaitable[bool]] | None = None,
         reserve_ms: int = 0,
+        shared_account: bytes | None = None,
     ) -> None:
         """Set up the intake.
 
@@ -104,11 +124,14 @@ class Intake:
                 (`FileClaims.find_reused_msg_id`).
             accepts_early: Decides on a future-dated message
                 (`PaymentProcessor.should_accept_early`).
-            reserve_ms: How long other instances leave the messages of a request to this one.
+            reserve_ms: How long other instances leave the messages of a request or a small file to
+                this one.
+            shared_account: The paying account, if other instances may use the same store.
         """
         self._accepts_early = accepts_early
         self._duplicates = DuplicateResolver(database, vault, find_reused_id)
         self._reserve_ms = reserve_ms
+        self._shared_account = shared_account
         self.is_paused = False
         """Set while the outbox is full."""
         self._database = database
@@ -117,7 +140,7 @@ class Intake:
         self._zone = zone
         self._lock = asyncio.Lock()
         self._shapes = ShapeCache()
-        self._requests = CallBatcher(self._ingest_requests, SMALL_FILES_MAX)
+        self._requests = CallBatcher(self.ingest_small_files, SMALL_FILES_MAX)
 
     async def begin(self) -> None:
         """At startup, delete the messages of abandoned files, and index the payment orders that
@@ -130,20 +153,20 @@ class Intake:
         )
         await index_legacy_orders(self._database, self._vault)
 
-    async def ingest_request(self, body: bytes, traceparent: str = "") -> IntakeResult:
-        """Validate and store the messages of an HTTP request, together with concurrent ones."""
+    async def ingest_request(
+        self, body: bytes, traceparent: str = "", is_overloaded: bool = False
+    ) -> IntakeResult:
+        """Validate and store the messages of an HTTP request, together with concurrent ones.
+
+        Raises:
+            Refused: `is_overloaded` is set, and a small request has payments and no stored message.
+        """
         if len(body) > SMALL_FILE_BYTES_MAX:
             return await self.ingest_file([body], is_request=True, traceparent=traceparent)
-        return await self._requests.submit((body, traceparent))
-
-    def _ingest_requests(
-        self, requests: Sequence[tuple[bytes, str]]
-    ) -> AsyncGenerator[IntakeResult | Exception, None]:
-        bodies, traceparents = zip(*requests, strict=True)
-        return self.ingest_small_files(bodies, self._reserve_ms, traceparents)
+        return await self._requests.submit(Upload(body, traceparent, is_overloaded))
 
     async def ingest_small_files(
-        self, contents: Sequence[bytes], delay_ms: int = 0, traceparents: Sequence[str] = ()
+        self, uploads: Sequence[Upload]
     ) -> AsyncGenerator[IntakeResult | Exception, None]:
         """Validate and store files in order, and yield each one's result once it is durable.
 
@@ -152,21 +175,41 @@ class Intake:
         Raises:
             OperationalError: The store failed. No later file is stored, so the order is kept.
         """
-        files = zip(contents, traceparents or repeat(""), strict=False)
-        for group in await asyncio.to_thread(list, _group_independent_files(files, self._shapes)):
+        for group in await asyncio.to_thread(list, _group_independent_files(uploads, self._shapes)):
             if isinstance(group, Exception):
                 yield _to_rejection_or_error(group)
-            else:
-                for result in await self._ingest_group(group, delay_ms):
-                    yield result
+                continue
+            refused = await self._select_refused(group)
+            accepted = [file for index, file in enumerate(group) if index not in refused]
+            results = iter(await self._ingest_group(accepted) if accepted else ())
+            for index in range(len(group)):
+                yield refused.get(index) or next(results)
+
+    async def _select_refused(self, files: Sequence[_SmallFile]) -> dict[int, Refused]:
+        """Return the error for each request that an overloaded gateway refuses, by position.
+
+        Resends and inquiries pass, because they concern payments that may have been made.
+        """
+        keys = {
+            index: [key for message in messages for key in list_message_keys(message)]
+            for index, (messages, upload) in enumerate(files)
+            if upload.is_overloaded
+            and not any(message.faults for message in messages)
+            and any(map(is_payment_message, messages))
+        }
+        if not keys:
+            return {}
+        stored = await self._database.read(message_store.find_numbers, [*chain(*keys.values())])
+        new = (index for index in keys if stored.keys().isdisjoint(keys[index]))
+        return {index: Refused(RejectReason.OVERLOADED, OVERLOADED_TEXT) for index in new}
 
     async def _ingest_group(
-        self, files: Sequence[_SmallFile], delay_ms: int
+        self, files: Sequence[_SmallFile]
     ) -> Sequence[IntakeResult | Exception]:
         """Store files together. On failure, bisect the group to isolate the bad files."""
         try:
             async with self._lock:
-                return await self._store_group(files, delay_ms)
+                return await self._store_group(files)
         except OperationalError:
             raise
         except Exception as error:  # noqa: BLE001  # returned to the file's sender
@@ -174,36 +217,53 @@ class Intake:
                 return [_to_rejection_or_error(error)]
         middle = len(files) // 2
         return [
-            *await self._ingest_group(files[:middle], delay_ms),
-            *await self._ingest_group(files[middle:], delay_ms),
+            *await self._ingest_group(files[:middle]),
+            *await self._ingest_group(files[middle:]),
         ]
 
-    async def _store_group(self, files: Sequence[_SmallFile], delay_ms: int) -> list[IntakeResult]:
+    async def _store_group(self, files: Sequence[_SmallFile]) -> list[IntakeResult]:
         """Store and release all of these files in one transaction, or raise `BadFile`."""
         await self._begin_file()
-
-        async def insert(rows: Sequence[NewMessage]) -> list[int]:
-            now_ms = self._now_ms()
-            return await self._database.write_durably(
-                _insert_ready_messages, rows, now_ms, now_ms + delay_ms
-            )
-
+        insert = partial(self._database.write_durably, self._insert_released)
         legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
         batch = [message for file in files for message in file.messages]
-        parents = (file.traceparent for file in files for _ in file.messages)
-        resolved_rows, new_numbers = await self._store_batch(
-            batch, legacy, self._local_time(), insert, parents
+        parents = (file.upload.traceparent for file in files for _ in file.messages)
+        resolved, (rows, is_own_store) = await self._store_batch(
+            batch, legacy, self._local_time(), insert, parents, partial(insert, expects_new=True)
         )
-        numbers = iter(new_numbers)
-        results = []
-        remaining_rows = iter(resolved_rows)
+        results, remaining = [], iter(resolved)
         for messages, _ in files:
-            rows = list(islice(remaining_rows, len(messages)))
-            own_numbers = [next(numbers) for row in rows if isinstance(row, NewMessage)]
+            own = list(islice(remaining, len(messages)))
+            pairs = zip(own, messages, strict=True)
+            new = [
+                (rows[item.key], message) for item, message in pairs if isinstance(item, NewMessage)
+            ]
+            numbers, repeated = [row.number for row, _ in new], _list_duplicate_row_numbers(own)
             results.append(
-                IntakeResult(len(own_numbers), own_numbers, _list_duplicate_row_numbers(rows))
+                IntakeResult(len(new), numbers, repeated, None, new if is_own_store else [])
             )
         return results
+
+    def _insert_released(
+        self, connection: Connection, messages: Sequence[NewMessage], expects_new: bool = False
+    ) -> tuple[dict[bytes, message_store.MessageRow], bool]:
+        """Insert messages that are ready for processing. Return their rows by key, and whether the
+        store still belongs to this instance's account.
+
+        With `expects_new`, raise `KeyTaken` if any attempt of one of them is stored.
+        """
+        keys = [message.key for message in messages]
+        if expects_new and message_store.find_numbers(
+            connection, [*keys, *(id_ for key in keys for id_ in list_attempt_ids(key)[1:])]
+        ):
+            raise message_store.KeyTaken("a message may be a duplicate")
+        file, now_ms = randbits(62), self._now_ms()
+        message_store.add_messages(connection, file, messages, now_ms, now_ms + self._reserve_ms)
+        numbers = message_store.find_numbers(connection, keys)
+        rows = {item.key: _build_row(item, numbers[item.key], now_ms, file) for item in messages}
+        # The account cannot change while these messages are open, so this follows the insert.
+        owner = store_ownership.owner(connection) if self._shared_account else None
+        return rows, self._shared_account == (owner and owner.account)
 
     async def ingest_file(
         self, chunks: Iterable[bytes], is_request: bool = False, traceparent: str = ""
@@ -277,8 +337,12 @@ class Intake:
         now: datetime,
         insert: Callable[[Sequence[NewMessage]], Awaitable[T]],
         traceparents: Iterable[str],
+        insert_if_new: Callable[[Sequence[NewMessage]], Awaitable[T]] | None = None,
     ) -> tuple[Sequence[Resolved], T]:
-        """Validate and encrypt messages, and insert those that are not duplicates."""
+        """Validate and encrypt messages, and insert those that are not duplicates.
+
+        `insert_if_new` is tried first. It checks for duplicates within its own transaction.
+        """
         start_ns = time.time_ns()
         await self._validate_messages(batch, now)
         # A recall must not overtake a payment whose file another instance is reading.
@@ -290,6 +354,10 @@ class Intake:
         new_rows, changed = await legacy.apply_legacy_keys(new_rows, batch)
         if changed is not None:
             raise reused_id_error(changed)
+        is_plain = len({row.key for row in new_rows}) == len(batch) and not tracing.is_enabled()
+        if insert_if_new is not None and is_plain and not any(map(is_summary, batch)):
+            with suppress(message_store.KeyTaken):
+                return new_rows, await insert_if_new(new_rows)
         attempts_left = INSERT_ATTEMPTS_MAX
         while True:
             resolved = await self._duplicates.resolve(new_rows, batch)
@@ -328,7 +396,7 @@ class Intake:
 
 
 def _group_independent_files(
-    files: Iterable[tuple[bytes, str]], shapes: ShapeCache
+    uploads: Iterable[Upload], shapes: ShapeCache
 ) -> Iterator[list[_SmallFile] | Exception]:
     """Parse files, and yield them in order: an error for an unreadable one, and otherwise groups
     that can share a transaction.
@@ -338,9 +406,9 @@ def _group_independent_files(
     """
     group: list[_SmallFile] = []
     group_keys = set[bytes]()
-    for content, traceparent in files:
+    for upload in uploads:
         try:
-            messages = list(add_file_summaries(iter_messages([content], shapes=shapes)))
+            messages = list(add_file_summaries(iter_messages([upload.content], shapes=shapes)))
             valid = [message for message in messages if not message.faults]
             keys = set(map(derive_message_key, valid))
             related_keys = keys.union(*map(_list_referenced_ids, valid))
@@ -353,7 +421,7 @@ def _group_independent_files(
         if len(group_keys) >= MESSAGES_PER_TRANSACTION or not group_keys.isdisjoint(related_keys):
             yield group
             group, group_keys = [], set()
-        group.append(_SmallFile(messages, traceparent))
+        group.append(_SmallFile(messages, upload))
         group_keys |= keys
     if group:
         yield group
@@ -364,15 +432,11 @@ def _list_referenced_ids(message: Message) -> list[bytes]:
     return [id_ for uetr in uetrs for id_ in ids_for_uetr(uetr)]
 
 
-def _insert_ready_messages(
-    connection: Connection, messages: Sequence[NewMessage], now_ms: int, due_ms: int
-) -> list[int]:
-    """Insert messages that are ready for processing, and return their row numbers in order."""
-    file = randbits(62)
-    message_store.add_messages(connection, file, messages, now_ms)
-    numbers = message_store.read_file_row_numbers(connection, file)
-    message_store.release_file(connection, file, due_ms)
-    return numbers
+def _build_row(new: NewMessage, number: int, now_ms: int, file: int) -> message_store.MessageRow:
+    people = b"".join(new.people)
+    return message_store.MessageRow(
+        number, new.key, new.name, State.RELEASED, people, new.sealed, None, now_ms, file
+    )
 
 
 def _describe_rejection(error: BadFile | Unreadable) -> FileRejection:

@@ -37,6 +37,7 @@ from tallystick.services.iso.intake.file_intake import (
     SMALL_FILES_MAX,
     Intake,
     IntakeResult,
+    Upload,
 )
 from tallystick.services.iso.intake.open_files import WriterState, detect_writer
 from tallystick.services.iso.messages.file_rejection import FileRejection
@@ -89,17 +90,17 @@ class Inbox:
         folder: Path,
         intake: Intake,
         responses: GatewayResponses,
-        wake_worker: Callable[[], None],
+        on_stored: Callable[[IntakeResult], None],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
         """Create the `in` folder if it does not exist.
 
-        `wake_worker` is invoked whenever new messages have been stored.
+        `on_stored` is called with the result of each accepted file.
         """
         self._folder = folder
         self._intake = intake
         self._responses = responses
-        self._wake_worker = wake_worker
+        self._on_stored = on_stored
         self._clock_s = clock_s
         self._stamps: dict[Path, FileStamp] = {}
         self._changed_s: dict[Path, float] = {}
@@ -261,10 +262,10 @@ class Inbox:
                     errors[file] = error
             elif isinstance(result, IntakeResult):
                 accepted[file] = result
+                self._on_stored(result)
             elif not isinstance(result, _FileChanged):
                 errors[file] = result
         if accepted:
-            self._wake_worker()
             errors |= await self._acknowledge_files(accepted)
         if finished := [file for file in files if not self._is_unread(file)]:
             errors |= await asyncio.to_thread(self._remove_processed_files, finished)
@@ -282,7 +283,8 @@ class Inbox:
             except Exception as error:  # noqa: BLE001  # the caller reports it
                 return {file: error}
         contents, errors = await asyncio.to_thread(self._read_small_files, files)
-        async with aclosing(self._intake.ingest_small_files(list(contents.values()))) as results:
+        uploads = [Upload(content) for content in contents.values()]
+        async with aclosing(self._intake.ingest_small_files(uploads)) as results:
             return errors | dict(zip(contents, [result async for result in results], strict=True))
 
     def _read_small_files(

@@ -9,7 +9,6 @@ from tallystick.network.iso20022.canonical_form import content_hash
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.transactions.codec import encode
 from tallystick.services.books.database.store.approvals import (
     StoredApproval,
     build_signed_transaction,
@@ -26,7 +25,7 @@ from tallystick.services.iso.payment.payment_routes import (
 )
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
-from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.keys.external import run_batch_signing
 
 
@@ -92,12 +91,13 @@ class ApprovalStage:
         signed = await run_batch_signing(self.signing.wallet.signer, self._sign_each, committed)
         await approvals.request(list(zip(signed, messages, strict=True)))
 
-    def sign_payments(self, routed: Sequence[RoutedPayment]) -> dict[int, bytes]:
-        """Sign the payments that have no approval, and return the bytes of all by row number."""
+    def sign_payments(self, routed: Sequence[RoutedPayment]) -> dict[int, Signed]:
+        """Sign the payments that have no approval, and return all by row number."""
+        digester = self.signing.wallet.digester
         return {
-            payment.row.number: encode(build_signed_transaction(payment.approval))
+            payment.row.number: encode_signed(build_signed_transaction(payment.approval), digester)
             if payment.approval
-            else self._sign_payment(payment).raw
+            else self._sign_payment(payment)
             for payment in routed
         }
 

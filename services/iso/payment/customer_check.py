@@ -106,22 +106,28 @@ class CustomerCheck:
 
     async def find_rejections(
         self, payer: bytes, payments: Sequence[OutgoingPayment]
-    ) -> dict[bytes, Verdict]:
-        """Record these payments, and return the status of each that a limit rejects, by id.
+    ) -> tuple[dict[bytes, Verdict], dict[bytes, CustomerPayment]]:
+        """Return the status of each payment that a limit rejects, and the rows that the caller must
+        store with the signed payments, both by id.
 
-        A payment is also rejected if its limit holds it and the ledger might not.
+        A bank with limits stores the rows here instead. A payment is also rejected if its limit
+        holds it and the ledger might not.
         """
         if not payments:
-            return {}
+            return {}, {}
         actions, candidates, holdable_ids = await self.books.run_query(self._read, payer, payments)
-        if candidates:
+        unsaved = {}
+        if not self.limits.limits:
+            unsaved = {candidate.payment.id: candidate.payment for candidate in candidates}
+        elif candidates:
             # The durable write of the signed payment follows, and checks for this one.
             actions |= await self.books.database.write(_apply_limits, candidates, holdable_ids)
-        return {
+        rejections = {
             id_: OVER_LIMIT
             for id_, action in actions.items()
             if action == "reject" or (action == "hold" and id_ not in holdable_ids)
         }
+        return rejections, unsaved
 
     def _read(
         self, snapshot: ReadSnapshot, payer: bytes, payments: Sequence[OutgoingPayment]

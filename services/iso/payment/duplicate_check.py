@@ -37,16 +37,18 @@ from tallystick.services.iso.messages.payment_status import (
     missed_date_id,
     pending_status,
 )
-from tallystick.services.iso.payment.payment_lookup import find_outcome_for_used_id
+from tallystick.services.iso.payment.payment_lookup import (
+    find_outcome_for_used_id,
+    select_possibly_used,
+)
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import get_marker_note
 from tallystick.wallet.core.outcomes import Expired, Interim, ReceiptOutcome, Rejected, Settled
 from tallystick.wallet.errors import Archived, Unreachable, WalletError
 from tallystick.wallet.submission.used_ids import NoOutcome
-from tallystick.wallet.submission.used_ids_bulk import find_possibly_used
 
 LOOKUP_TIMEOUT_S: Final = 5.0
-"""Timeout for querying the nodes about one id."""
+"""Timeout for one lookup on the nodes."""
 CONCURRENT_LOOKUPS_MAX: Final = 16
 """Maximum number of concurrent lookups, for ids that need an individual query."""
 
@@ -95,7 +97,7 @@ class DuplicateCheck:
         """Set up the check.
 
         `books` is the bank's own books database. It is queried if the nodes have pruned their old
-        blocks and no books service responds.
+        blocks.
         """
         wallet.used_ids.has_own_history = True
         self._wallet = wallet
@@ -141,10 +143,10 @@ class DuplicateCheck:
     async def _look_up_ids(
         self, ids: Sequence[bytes], account: AccountId
     ) -> dict[bytes, EarlierTransaction]:
-        wallet = self._wallet
-        candidate_ids = sorted(
-            await find_possibly_used(wallet.endpoints, wallet.checker, account, ids)
-        )
+        try:
+            candidate_ids = sorted(await self._find_candidates(ids, account))
+        except WalletError as error:  # a request for each id would only add to an overload
+            return dict.fromkeys(ids, unknown_result(error.sentence))
         transactions: dict[bytes, EarlierTransaction] = {}
         for start in range(0, len(candidate_ids), CONCURRENT_LOOKUPS_MAX):
             batch = candidate_ids[start : start + CONCURRENT_LOOKUPS_MAX]
@@ -161,6 +163,27 @@ class DuplicateCheck:
                 remaining_ids = candidate_ids[start + CONCURRENT_LOOKUPS_MAX :]
                 return transactions | dict.fromkeys(remaining_ids, unknown_result(outage.sentence))
         return transactions
+
+    async def _find_candidates(self, ids: Sequence[bytes], account: AccountId) -> set[bytes]:
+        """Return the ids that need their own lookup. The others were never used."""
+        used_ids = self._wallet.used_ids
+        candidates, is_complete = await used_ids.find_candidates(account, ids, LOOKUP_TIMEOUT_S)
+        if is_complete:
+            return candidates
+
+        def select_indexed(snapshot: ReadSnapshot) -> set[bytes]:
+            is_covered = account == self._wallet.account and not self._is_behind(snapshot)
+            return select_possibly_used(snapshot, account, ids) if is_covered else set(ids)
+
+        try:
+            return candidates | await self._books.run_query(select_indexed)
+        except Refused:
+            return set(ids)
+
+    def _is_behind(self, snapshot: ReadSnapshot) -> bool:
+        """Return whether the database may lack a block whose ids the ledger no longer reserves."""
+        wallet = self._wallet
+        return wallet.now_ms() - snapshot.as_of.time_ms > wallet.terms.max_validity_ms // 2
 
     async def _look_up_id(
         self, account: AccountId, payment_id: bytes
@@ -192,15 +215,10 @@ class DuplicateCheck:
     ) -> EarlierTransaction | None:
         """Look up the transaction that used a payment id in the bank's own index of the ledger (the
         books database).
-
-        The database may lag only by blocks so recent that the ledger still reserves their ids.
         """
-        wallet = self._wallet
         usage = find_outcome_for_used_id(snapshot, account, payment_id)
         if usage is None:
-            behind_ms = wallet.now_ms() - snapshot.as_of.time_ms
-            is_behind = behind_ms > wallet.terms.max_validity_ms // 2
-            return EarlierTransaction(_BOOKS_BEHIND) if is_behind else None
+            return EarlierTransaction(_BOOKS_BEHIND) if self._is_behind(snapshot) else None
         note = (usage.request or b"") if usage.payee == account else b""
         if usage.status == Status.SETTLED:
             verdict = Verdict(

@@ -37,6 +37,8 @@ from tallystick.services.iso.store import message_store
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 
+ResolvedPayment = tuple[message_store.MessageRow, Message, Route | Verdict, Amount | Verdict]
+
 
 class LedgerStatus:
     """Looks up stored payments on the ledger, and compares them with what it finds."""
@@ -102,9 +104,7 @@ class LedgerStatus:
             verdicts[row.number] = _status_for_used_id(used[row.key], amount, payee)
         return verdicts
 
-    async def resolve_payments(
-        self, payments: Sequence[PaymentWithRow]
-    ) -> list[tuple[message_store.MessageRow, Message, Route | Verdict, Amount | Verdict]]:
+    async def resolve_payments(self, payments: Sequence[PaymentWithRow]) -> list[ResolvedPayment]:
         """Return each payment with its destination account and its amount in the ledger's minor
         units. If a currency is unknown, the ledger's asset list is reloaded first.
         """

@@ -146,6 +146,21 @@ def find_outcome_for_used_id(snapshot: ReadSnapshot, account: bytes, id_: bytes)
     return None if row is None else IdUse(*row)
 
 
+def select_possibly_used(
+    snapshot: ReadSnapshot, account: bytes, ids: Sequence[bytes]
+) -> set[bytes]:
+    """Return those of these ids that an account may have used in the indexed history.
+
+    Raises `Refused` if one may have been used in a gap.
+    """
+    if any(gap.is_accepted for gap in snapshot.gaps):  # another books service may have its blocks
+        return set(ids)
+    require_unused_id(snapshot, account, *ids)
+    payments = snapshot.tables.payments.c
+    query = select(payments.id).where(payments.id_end.in_({id_suffix(id_) for id_ in ids}))
+    return set(ids).intersection(snapshot.connection.scalars(query))
+
+
 def describe_gap(snapshot: ReadSnapshot, bank: int) -> str:
     """Return why a bank's payment that was not found may exist, or an empty string."""
     gaps = list_blocking_gaps(snapshot, Viewer("iso", participant=bank))

@@ -13,7 +13,7 @@ signed bytes are in the database.
 import asyncio
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
 from itertools import chain
@@ -22,6 +22,7 @@ from typing import Protocol
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Return
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.store.approvals import (
@@ -51,9 +52,10 @@ from tallystick.services.iso.payment.duplicate_check import (
 )
 from tallystick.services.iso.payment.early_payments import should_accept_early
 from tallystick.services.iso.payment.file_claims import FileClaims
-from tallystick.services.iso.payment.ledger_status import LedgerStatus
+from tallystick.services.iso.payment.ledger_status import LedgerStatus, ResolvedPayment
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.pacs008_builder import build_pacs008
+from tallystick.services.iso.payment.payment_records import store_signed
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
     Report,
@@ -70,16 +72,18 @@ from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.value_dates import ValueDates
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.interbank_store import Row
+from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.external import run_batch_signing
 
 
 class PaymentMessageSender(Protocol):
-    """Sends payment messages to other banks' gateways. See `InterbankSender.hand_over`."""
+    """Sends payment messages to other banks' gateways. See `InterbankSender.send_payments`."""
 
     async def hand_over(
         self, bank: int, payments: Sequence[OutboundPayment]
-    ) -> list[bytes | DeliveryFailure]: ...
+    ) -> list[Row | DeliveryFailure]: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,15 +153,25 @@ class PaymentProcessor:
         self, payments: Sequence[PaymentWithRow]
     ) -> AsyncGenerator[StatusesByMessage, None]:
         """Submit new payments, resubmit those that were signed earlier, and yield their statuses as
-        they become known.
+        they become known. An empty result means that payments now wait for the ledger.
 
         The caller must pass a payment again later unless it has received a final status for it.
         """
-        approvals = await self._ledger.approvals.load([row.key for row, _ in payments])
+        never_signed = [(row, message) for row, message in payments if row.signed is None]
+        # Deadlines count from before the lookup, so the ledger still reserves any id used since.
+        lookup_ms = self._wallet.now_ms()
+        # Only reads overlap with the claims: a message that loses its claim must have no effect.
+        used, stopped, approvals, routes = await asyncio.gather(
+            self._statuses.find_earlier_transactions(payments),
+            self.transaction_claims.find_stopped(never_signed),
+            self._ledger.approvals.load([row.key for row, _ in payments]),
+            self._route_in_advance(never_signed),
+        )
         digests = {
             row.number: approvals[row.key].digest for row, _ in payments if row.key in approvals
         }
-        async with aclosing(self._advance_payments(payments, approvals)) as reports:
+        steps = self._advance_payments(payments, used, stopped, approvals, routes, lookup_ms)
+        async with aclosing(steps) as reports:
             async for verdicts in reports:
                 await self._ledger.approvals.close(
                     {
@@ -168,16 +182,26 @@ class PaymentProcessor:
                 )
                 yield verdicts
 
+    async def _route_in_advance(
+        self, payments: Sequence[PaymentWithRow]
+    ) -> dict[int, ResolvedPayment]:
+        with suppress(OperationalError, Refused):  # raised again if the routes are needed
+            resolved = await self._statuses.resolve_payments(payments)
+            return {payment[0].number: payment for payment in resolved}
+        return {}
+
     async def _advance_payments(
-        self, payments: Sequence[PaymentWithRow], approvals: Mapping[bytes, StoredApproval]
+        self,
+        payments: Sequence[PaymentWithRow],
+        used: dict[bytes, EarlierTransaction],
+        stopped: StatusesByMessage,
+        approvals: Mapping[bytes, StoredApproval],
+        routes: Mapping[int, ResolvedPayment],
+        lookup_ms: int,
     ) -> AsyncGenerator[StatusesByMessage, None]:
-        never_signed = [(row, message) for row, message in payments if row.signed is None]
-        if stopped := await self.transaction_claims.find_stopped(never_signed):
+        if stopped:
             yield stopped
             payments = [payment for payment in payments if payment[0].number not in stopped]
-        # Deadlines count from before the lookup, so the ledger still reserves any id used since.
-        lookup_ms = self._wallet.now_ms()
-        used = await self._statuses.find_earlier_transactions(payments)
         on_ledger, unsigned, signed, unapproved = [], [], [], []
         for row, message in payments:
             earlier = used.get(row.key)
@@ -202,7 +226,7 @@ class PaymentProcessor:
         if blocked := await self._ledger.claims.claim_msg_ids(unsigned):
             yield blocked
         unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
-        by_bank, refusals = await self._route_payments(unsigned, lookup_ms)
+        by_bank, refusals = await self._route_payments(unsigned, routes, lookup_ms)
         by_bank = await self._approval_stage.apply(by_bank, approvals, refusals)
         reports = asyncio.Queue[StatusesByMessage | None]()
         report = reports.put_nowait
@@ -212,7 +236,7 @@ class PaymentProcessor:
             for bank, bank_payments in by_bank.items()
         ]
         jobs.append(self._report_unpaid([*refusals, *unapproved], lookup_ms, report))
-        jobs.append(self._submitter.submit(signed, report, is_repeat=True))
+        jobs.append(self._submitter.submit(signed, report))
         task = asyncio.create_task(_run_concurrently(jobs))
         task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
@@ -262,14 +286,19 @@ class PaymentProcessor:
         )
 
     async def _route_payments(
-        self, unsigned: Sequence[PaymentWithRow], lookup_ms: int
+        self,
+        unsigned: Sequence[PaymentWithRow],
+        known: Mapping[int, ResolvedPayment],
+        lookup_ms: int,
     ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[PaymentWithRow, Verdict]]]:
         """Return the payable messages grouped by the payee's bank, and the statuses of the
         others.
         """
         by_bank: dict[int, list[RoutedPayment]] = defaultdict(list)
         unpayable = []
-        resolved = await self._statuses.resolve_payments(unsigned)
+        resolved = [known[row.number] for row, _ in unsigned if row.number in known]
+        if len(resolved) < len(unsigned):
+            resolved = await self._statuses.resolve_payments(unsigned)
         routes = (route for _, _, route, _ in resolved if isinstance(route, Route))
         stopped = await self._ledger.restrictions.find_restricted_payers(
             {route.customer for route in routes if route.customer}
@@ -317,11 +346,13 @@ class PaymentProcessor:
             )
             for item in routed
         ]
-        rejections = await self._ledger.customers.find_rejections(self._wallet.account, payments)
+        customers = self._ledger.customers
+        rejections, unsaved = await customers.find_rejections(self._wallet.account, payments)
         accepted: dict[int, list[RoutedPayment]] = defaultdict(list)
         for payment in routed:
             if (rejection := rejections.get(payment.row.key)) is None:
-                accepted[payment.route.bank].append(payment)
+                customer = unsaved.get(payment.row.key)
+                accepted[payment.route.bank].append(replace(payment, customer=customer))
             else:
                 unpayable.append(((payment.row, payment.message), rejection))
         return accepted, unpayable
@@ -330,6 +361,8 @@ class PaymentProcessor:
         self, stopped: Sequence[tuple[PaymentWithRow, Verdict]], lookup_ms: int, report: Report
     ) -> None:
         """Report why payments were not made. A final rejection is first recorded on the ledger."""
+        if not stopped:
+            return
         report({row.number: verdict for (row, _), verdict in stopped if not verdict.is_final})
         final = [(payment, verdict) for payment, verdict in stopped if verdict.is_final]
         used = await self._ledger.refusals.record(
@@ -340,53 +373,49 @@ class PaymentProcessor:
     async def _send_payments_to_bank(
         self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
     ) -> None:
-        """Screen, send, sign, store and submit new payments to one bank.
+        """Send, sign, store and submit new payments to one bank.
 
         One that needs approval is only sent and signed. The other steps follow its approval.
         """
         ready, stopped = await self._reserve_returns(routed)
-        until_ms = max(payment.until_ms for payment in routed)
-        messages = [(item.row, item.message) for item in ready if not item.needs_approval]
-        await self._screening.screen_outgoing(self._wallet.account, messages, until_ms)
-        approved = [payment for payment in ready if payment.approval]
-        ready = [payment for payment in ready if not payment.approval]
-        if self._sender is not None and bank != self._own_bank and ready:
-            roots = await self._deliver_messages(self._sender, bank, ready)
-            deliveries = list(zip(ready, roots, strict=True))
-            ready = [
-                replace(payment, root=root)
-                for payment, root in deliveries
-                if isinstance(root, bytes)
-            ]
-            stopped += [
-                (
-                    (payment.row, payment.message),
-                    self._status_for_delivery_failure(payment.row, failure),
-                )
-                for payment, failure in deliveries
-                if isinstance(failure, DeliveryFailure)
-            ]
-        if large := [payment for payment in ready if payment.needs_approval]:
+        results: dict[bytes, Row | DeliveryFailure] = {}
+        unsent = [payment for payment in ready if not payment.approval]
+        if self._sender is not None and bank != self._own_bank and unsent:
+            deliveries = await self._deliver_messages(self._sender, bank, unsent)
+            results = dict(zip((payment.row.key for payment in unsent), deliveries, strict=True))
+        delivered, failed, postponed_ids = [], [], []
+        for payment in ready:
+            result = results.get(payment.row.key)
+            if isinstance(result, DeliveryFailure):
+                verdict = self._status_for_delivery_failure(payment.row, result)
+                stopped.append(((payment.row, payment.message), verdict))
+                failed.append(payment)
+                postponed_ids += [] if verdict.is_final else [payment.row.key]
+            elif result is None:
+                delivered.append(payment)
+            else:
+                delivered.append(replace(payment, root=result.root, evidence=result))
+        payable = [payment for payment in delivered if not payment.needs_approval]
+        sign = self._approval_stage.sign_payments
+        signed = await run_batch_signing(self._wallet.signer, sign, payable) if payable else {}
+        if ready:
+            raw = {number: transaction.raw for number, transaction in signed.items()}
+            records = self._screening, self._wallet.account, delivered + failed, raw, postponed_ids
+            refused, keys = await self._database.write_durably(store_signed, *records)
+            payable = [payment for payment in payable if payment.row.number not in refused]
+            await self._screening.wait_for_large_batch(keys)
+        if large := [payment for payment in delivered if payment.needs_approval]:
             await self._approval_stage.request(bank, large)
             stopped += [((payment.row, payment.message), AWAITS_APPROVAL) for payment in large]
-        ready = [payment for payment in ready if not payment.needs_approval] + approved
-        raw_by_row = await run_batch_signing(
-            self._wallet.signer, self._approval_stage.sign_payments, ready
-        )
-        missing_rows: set[int] = set()
-        if raw_by_row:
-            missing_rows = await self._database.write_durably(
-                message_store.store_signed, raw_by_row, [payment.row.key for payment in ready]
-            )
-        signed = [
-            (replace(payment.row, signed=raw_by_row[payment.row.number]), payment.message)
-            for payment in ready
-            if payment.row.number not in missing_rows
+        transactions = [signed[payment.row.number] for payment in payable]
+        stored = [
+            (replace(payment.row, signed=transaction.raw), payment.message)
+            for payment, transaction in zip(payable, transactions, strict=True)
         ]
         await _run_concurrently(
             [
                 self._report_unpaid(stopped, lookup_ms, report),
-                self._submitter.submit(signed, report),
+                self._submitter.submit(stored, report, transactions),
             ]
         )
 
@@ -416,11 +445,13 @@ class PaymentProcessor:
 
     async def _deliver_messages(
         self, sender: PaymentMessageSender, bank: int, routed: Sequence[RoutedPayment]
-    ) -> list[bytes | DeliveryFailure]:
-        """Send the payments' ISO 20022 messages to the payee's bank. For each, return the hash
-        commitment to include in the ledger payment, or why delivery failed.
+    ) -> list[Row | DeliveryFailure]:
+        """Send the payments' ISO 20022 messages to the payee's bank. For each, return the evidence
+        or why delivery failed.
         """
-        messages = await asyncio.to_thread(self._build_interbank_messages, routed)
+        messages: Sequence[Message | DeliveryFailure] = [payment.message for payment in routed]
+        if any(payment.message.order for payment in routed):
+            messages = await asyncio.to_thread(self._build_interbank_messages, routed)
         outbound = [
             OutboundPayment(
                 payment.row.key,
@@ -430,13 +461,14 @@ class PaymentProcessor:
                 payment.amount.minor,
                 payment.terms.until_ms,
                 message,
+                () if payment.message.order else split_subject_ids(payment.row.people),
             )
             for payment, message in zip(routed, messages, strict=True)
             if isinstance(message, Message)
         ]
-        roots = iter(await sender.hand_over(bank, outbound))
+        results = iter(await sender.hand_over(bank, outbound))
         return [
-            result if isinstance(result, DeliveryFailure) else next(roots) for result in messages
+            result if isinstance(result, DeliveryFailure) else next(results) for result in messages
         ]
 
     def _build_interbank_messages(

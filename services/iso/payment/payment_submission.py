@@ -56,22 +56,26 @@ class PaymentSubmitter:
     """The age at which a payment that has not reached the ledger is rejected."""
 
     async def submit(
-        self, payments: Sequence[PaymentWithRow], report: Report, is_repeat: bool = False
+        self, payments: Sequence[PaymentWithRow], report: Report, new: Sequence[Signed] = ()
     ) -> None:
-        """Submit stored, signed payments, and report each outcome as soon as it is known."""
+        """Submit stored, signed payments, and report each outcome as soon as it is known.
+
+        `new` has their transactions if they have just been signed, and so were never submitted.
+        """
         if payments:
             with tracing.trace_call("submit payment", (row.key for row, _ in payments)):
-                await self._submit_and_report(payments, report, is_repeat)
+                await self._submit_and_report(payments, report, new)
 
     async def _submit_and_report(
-        self, payments: Sequence[PaymentWithRow], report: Report, is_repeat: bool
+        self, payments: Sequence[PaymentWithRow], report: Report, new: Sequence[Signed]
     ) -> None:
-        signed = await asyncio.to_thread(self._decode_signed_payments, payments)
+        signed = new or await asyncio.to_thread(self._decode_signed_payments, payments)
+        report({})
         outcomes: dict[int, ReceiptOutcome | WalletError] = {}
         task = asyncio.create_task(
             self.wallet.submit_many(
                 signed,
-                sent_before=frozenset(range(len(signed)) if is_repeat else ()),
+                sent_before=frozenset(() if new else range(len(signed))),
                 timeout_s=SUBMIT_TIMEOUT_S,
                 ended=outcomes.__setitem__,
                 wait="ordered",

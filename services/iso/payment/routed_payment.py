@@ -8,11 +8,12 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.services.books.database.store.approvals import (
     StoredApproval,
 )
+from tallystick.services.books.database.store.customer_payments import CustomerPayment
 from tallystick.services.iso.payment.payment_routes import (
     Route,
 )
 from tallystick.services.iso.payment.payment_signer import SigningTerms
-from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store import interbank_store, message_store
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +29,10 @@ class RoutedPayment:
     needs_approval: bool = False
     approval: StoredApproval | None = None
     """Its approval, which has all signatures."""
+    customer: CustomerPayment | None = None
+    """The record of its customer, if that is not stored yet."""
+    evidence: interbank_store.Row | None = None
+    """Its message with the acknowledgement of the payee's bank, which is not stored yet."""
 
     @property
     def until_ms(self) -> int:

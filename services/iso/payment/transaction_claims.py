@@ -8,10 +8,11 @@ the message.
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 from uuid import UUID
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id
@@ -35,6 +36,8 @@ from tallystick.services.iso.store.tables import MESSAGES
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
 
+CACHED_CLAIMS_MAX: Final = 4_000
+"""Number of confirmed claims that are kept, so that a retry does not request their receipts."""
 _CLAIM_ID: Final = Tag(b"tallystick/iso/txid-claim")
 _NOTE_PREFIX: Final = b"TxId"
 _UETR_ELEMENT: Final = re.compile(rb"<UETR>[^<]*</UETR>")
@@ -77,6 +80,9 @@ class TransactionClaims:
     refusals: RefusalRecorder
     database: Database
     vault: Vault
+    _confirmed: BoundedCache[bytes, Claim] = field(
+        default_factory=lambda: BoundedCache(limit=CACHED_CLAIMS_MAX)
+    )
 
     async def find_stopped(self, payments: Sequence[PaymentWithRow]) -> StatusesByMessage:
         """Return the status, by row number, of each unsigned payment that must not proceed.
@@ -116,8 +122,10 @@ class TransactionClaims:
         }
         if not ids:
             return {}
-        messages = [message for _, message in payments]
-        stored = await self.database.read(find_payments_with_uetr, self.vault, MESSAGES, messages)
+        stored: dict[bytes, Message] | None = {}
+        if messages := [message for _, message in payments if lacks_uetr(message)]:
+            read = self.database.read
+            stored = await read(find_payments_with_uetr, self.vault, MESSAGES, messages)
         claims: dict[int, Claim | Verdict] = {}
         if stored is None:
             claims = {row.number: _NOT_INDEXED for row, item in payments if lacks_uetr(item)}
@@ -130,8 +138,15 @@ class TransactionClaims:
             _derive_claim_id(message, key): _encode_claim(build_claim(message))
             for key, message in reversed(claimants)
         }
-        markers = await self.refusals.reserve_unused_ids(notes)
-        return claims | {number: _decode_claim(markers[id_]) for number, id_ in ids.items()}
+        known: dict[bytes, Claim | Verdict] = {
+            id_: self._confirmed[id_] for id_ in notes if id_ in self._confirmed
+        }
+        unknown = {id_: note for id_, note in notes.items() if id_ not in known}
+        for id_, marker in (await self.refusals.reserve_unused_ids(unknown)).items():
+            known[id_] = claim = _decode_claim(marker)
+            if isinstance(claim, Claim):
+                self._confirmed.put(id_, claim)
+        return claims | {number: known[id_] for number, id_ in ids.items()}
 
     async def find_claim(self, derived_uetr: str) -> Claim | Verdict | None:
         """Return the claim on a `TxId`, None if there is none, or PDNG if that is unknown."""

@@ -7,7 +7,7 @@ whether it must wait before it reports a rejection or delivers a message.
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -33,24 +33,13 @@ from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.services.iso.store.stored_messages import split_subject_ids
-from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.personal_data.vault import Vault
 
 INTERVAL_S: Final = 0.1
 UNWAITED_MAX: Final = 100
 """Up to this many payments are submitted at once. The service screens them when a node asks."""
 STALL_S: Final = 10.0
 """Payments stop waiting to be screened if none of them has been screened for this long."""
-
-
-class MessageToScreen(NamedTuple):
-    """A payment's message. The other fields are those of `ScreeningRequest`."""
-
-    canonical: bytes
-    people: tuple[PersonId, ...]
-    key: bytes
-    account: bytes
-    position: int | None = None
-    until_ms: int = 0
 
 
 class MessageScreening:
@@ -102,28 +91,37 @@ class MessageScreening:
         rejected = [row for row in rows if row.number in numbers]
         return verdicts | dict.fromkeys(await self.find_undecided(payer, rejected), HELD)
 
-    async def screen_outgoing(
-        self, payer: bytes, payments: Sequence[tuple[MessageRow, Message]], until_ms: int
-    ) -> None:
-        """Have the names in these payments screened. Call this before signing them, so that a
-        resubmitted payment has a stored request too.
+    def add_outgoing_requests(
+        self,
+        connection: Connection,
+        payer: bytes,
+        payments: Sequence[tuple[MessageRow, Message]],
+        until_ms: int,
+    ) -> list[bytes]:
+        """Store these payments' parties, and return the keys of the requests. Call this in the
+        transaction that stores the signed payments, so that each of them has a request.
         """
-        messages = []
-        for row, message in payments:
-            people = split_subject_ids(row.people)
-            key = outgoing_request_key(payer, row.key)
-            messages.append(MessageToScreen(message.canonical, people, key, payer, None, until_ms))
-        keys = await self.request(messages)
+        if not payments or not list_versions(connection, self._bank):
+            return []
+        requests = [
+            ScreeningRequest(
+                outgoing_request_key(payer, row.key),
+                self._bank,
+                payer,
+                None,
+                until_ms,
+                split_subject_ids(row.people),
+                extract_parties(message.canonical),
+            )
+            for row, message in payments
+        ]
+        add_requests(connection, self._vault, requests)
+        return [request.key for request in requests]
+
+    async def wait_for_large_batch(self, keys: Sequence[bytes]) -> None:
+        """Wait until these requests are screened, if there are more than `UNWAITED_MAX`."""
         if len(keys) > UNWAITED_MAX:
             await self._wait_until_screened(keys)
-
-    async def request(self, messages: Sequence[MessageToScreen]) -> list[bytes]:
-        """Durably store the messages' parties. Return the keys of the stored requests."""
-        if not messages or not await self._database.read(list_versions, self._bank):
-            return []
-        requests = await asyncio.to_thread(list, map(self._build_request, messages))
-        await self._database.write_durably(add_requests, self._vault, requests)
-        return [message.key for message in messages]
 
     async def _wait_until_screened(self, keys: Sequence[bytes]) -> None:
         """Wait until the fraud service has screened these requests, unless it is down.
@@ -146,18 +144,6 @@ class MessageScreening:
         progress = load_progress(connection, self._bank)
         is_running = progress is not None and self._now_ms() - progress.reported_ms < SILENT_MS
         return len(find_unscreened_keys(connection, keys)) if is_running else 0
-
-    def _build_request(self, message: MessageToScreen) -> ScreeningRequest:
-        parties = extract_parties(message.canonical)
-        return ScreeningRequest(
-            message.key,
-            self._bank,
-            message.account,
-            message.position,
-            message.until_ms,
-            message.people,
-            parties,
-        )
 
 
 async def start_screening(

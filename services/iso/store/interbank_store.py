@@ -137,6 +137,8 @@ class NewMessage(NamedTuple):
     word: MessageAcknowledgement
     until_ms: int | None
     state: State
+    people: tuple[PersonId, ...] = ()
+    """The data subjects, if they are known already."""
 
 
 def encrypt_messages(
@@ -145,9 +147,10 @@ def encrypt_messages(
     """Encrypt messages into rows. This reads and writes keys, so call it outside the
     transaction.
     """
-    subjects = resolve_data_subjects(
-        vault, [(message.content, message.message.document) for message in messages], originals
-    )
+    subjects = [message.people for message in messages]
+    if not all(subjects):
+        contents = [(message.content, message.message.document) for message in messages]
+        subjects = resolve_data_subjects(vault, contents, originals)
     sealed = vault.encrypt_many(
         (subject_ids, _pack_message(message), PURPOSE)
         for subject_ids, message in zip(subjects, messages, strict=True)

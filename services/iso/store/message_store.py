@@ -103,6 +103,11 @@ def find_messages(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, 
     return rows
 
 
+def find_numbers(connection: Connection, keys: Sequence[bytes]) -> dict[bytes, int]:
+    """Return the row number of each of up to 30,000 keys that a message has, in one statement."""
+    return dict(connection.execute(_NUMBERS, {"keys": keys}).all()) if keys else {}
+
+
 def decrypt_intact_rows(
     vault: Vault, rows: Sequence[MessageRow]
 ) -> list[tuple[MessageRow, Message | None]]:
@@ -113,15 +118,20 @@ def decrypt_intact_rows(
 
 
 def add_messages(
-    connection: Connection, file: int, messages: Sequence[NewMessage], now_ms: int
+    connection: Connection,
+    file: int,
+    messages: Sequence[NewMessage],
+    now_ms: int,
+    due_ms: int | None = None,
 ) -> None:
-    """Insert messages, in state CHECKED, from a file that is still being read."""
+    """Insert messages from a file that is still being read. With `due_ms`, release them at once."""
     rows = [
         {
             "key": message.key,
             "file": file,
             "name": message.name,
-            "state": State.CHECKED,
+            "state": State.CHECKED if due_ms is None else State.RELEASED,
+            "due_ms": due_ms,
             "people": b"".join(message.people),
             "sealed": message.sealed,
             "came_ms": now_ms,
@@ -131,7 +141,7 @@ def add_messages(
     ]
     if rows:
         try:
-            connection.execute(insert(MESSAGES), rows)
+            connection.execute(_INSERT_MESSAGE, rows)
         except IntegrityError:
             raise KeyTaken("another gateway instance is storing the same message") from None
         link_records(
@@ -256,15 +266,12 @@ def store_signed(
     completed or erased in the meantime. Given the signed `ids`, that includes a message that has
     moved to another attempt, or whose customer check a database failover has lost.
     """
-    unsigned = _lock_rows_in_state(connection, list(signed), State.RELEASED)
-    if ids is not None:
-        is_checked = exists().where(CUSTOMER_PAYMENTS.c.id == MESSAGES.c.key)
-        query = select(MESSAGES.c.number).where(MESSAGES.c.key.in_(ids), is_checked)
-        unsigned &= set(connection.scalars(query))
-    rows = [{"of": number, "bytes": signed[number]} for number in unsigned]
-    if rows:
-        values = {"signed": bindparam("bytes"), "state": State.SIGNED}
-        connection.execute(_BY_NUMBER.values(**values), rows)
+    if ids is None:
+        unsigned = _lock_rows_in_state(connection, list(signed), State.RELEASED)
+    else:
+        unsigned = signed.keys() & set(connection.scalars(_SIGNABLE, {"keys": ids}))
+    if rows := [{"of": number, "bytes": signed[number]} for number in unsigned]:
+        connection.execute(_SIGN, rows)
     return signed.keys() - unsigned
 
 
@@ -272,11 +279,10 @@ def lock_unsigned_messages(connection: Connection, keys: Iterable[bytes]) -> dic
     """Lock those of these messages that are released and have no signed transaction, and return the
     number of each one's file by its key.
     """
-    query = select(MESSAGES.c.key, MESSAGES.c.file).where(MESSAGES.c.state == State.RELEASED)
     return {
         row.key: row.file
         for chunk in _iter_chunks(keys)
-        for row in connection.execute(query.where(MESSAGES.c.key.in_(chunk)).with_for_update())
+        for row in connection.execute(_UNSIGNED, {"keys": chunk})
     }
 
 
@@ -328,7 +334,7 @@ def add_final_responses(connection: Connection, answers: Sequence[Answer]) -> li
     open_numbers = _lock_rows_in_state(connection, numbers, State.RELEASED, State.SIGNED)
     added = [answer for answer in answers if answer.message in open_numbers]
     if added:
-        connection.execute(insert(ANSWERS), [_to_response_row(answer) for answer in added])
+        connection.execute(_INSERT_RESPONSE, [_to_response_row(answer) for answer in added])
         mark_complete(connection, list(open_numbers))
     return added
 
@@ -336,8 +342,7 @@ def add_final_responses(connection: Connection, answers: Sequence[Answer]) -> li
 def mark_complete(connection: Connection, numbers: Sequence[int]) -> None:
     """Mark these messages as complete."""
     for chunk in _iter_chunks(numbers):
-        statement = update(MESSAGES).where(MESSAGES.c.number.in_(chunk))
-        connection.execute(statement.values(state=State.ENDED, due_ms=None))
+        connection.execute(_COMPLETE, {"numbers": chunk})
 
 
 def add_interim_responses(
@@ -364,7 +369,7 @@ def add_interim_responses(
         for superseded in _iter_chunks(answer.message for answer in added):
             connection.execute(delete(ANSWERS).where(ANSWERS.c.message.in_(superseded)))
     if added:
-        connection.execute(insert(ANSWERS), [_to_response_row(answer) for answer in added])
+        connection.execute(_INSERT_RESPONSE, [_to_response_row(answer) for answer in added])
     return added
 
 
@@ -453,18 +458,32 @@ _COLUMNS: Final = [
     MESSAGES.c[name]
     for name in ("number", "key", "name", "state", "people", "sealed", "signed", "came_ms", "file")
 ]
-_BY_KEYS: Final = select(*_COLUMNS).where(MESSAGES.c.key.in_(bindparam("keys", expanding=True)))
-_BY_NUMBER: Final = update(MESSAGES).where(MESSAGES.c.number == bindparam("of"))
+_HAS_KEY: Final = MESSAGES.c.key.in_(bindparam("keys", expanding=True))
+_HAS_NUMBER: Final = MESSAGES.c.number.in_(bindparam("numbers", expanding=True))
+_BY_KEYS: Final = select(*_COLUMNS).where(_HAS_KEY)
+_NUMBERS: Final = select(MESSAGES.c.key, MESSAGES.c.number).where(_HAS_KEY)
+_LOCK: Final = select(MESSAGES.c.number).order_by(MESSAGES.c.number).with_for_update(of=MESSAGES)
+_IN_STATES: Final = _LOCK.where(
+    _HAS_NUMBER, MESSAGES.c.state.in_(bindparam("states", expanding=True))
+)
+_RELEASED: Final = _LOCK.where(_HAS_KEY, MESSAGES.c.state == int(State.RELEASED))
+_UNSIGNED: Final = _RELEASED.add_columns(MESSAGES.c.key, MESSAGES.c.file)
+_SIGNABLE: Final = _RELEASED.where(exists().where(CUSTOMER_PAYMENTS.c.id == MESSAGES.c.key))
+_SIGN: Final = (
+    update(MESSAGES)
+    .where(MESSAGES.c.number == bindparam("of"))
+    .values(signed=bindparam("bytes"), state=State.SIGNED)
+)
+_COMPLETE: Final = update(MESSAGES).where(_HAS_NUMBER).values(state=State.ENDED, due_ms=None)
+_INSERT_MESSAGE: Final = insert(MESSAGES)
+_INSERT_RESPONSE: Final = insert(ANSWERS)
 
 
 def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states: State) -> set[int]:
     """Return those of these messages that are in one of `states`, locking their rows."""
     locked: set[int] = set()
     for chunk in _iter_chunks(numbers):
-        query = select(MESSAGES.c.number).where(
-            MESSAGES.c.number.in_(chunk), MESSAGES.c.state.in_(states)
-        )
-        locked.update(connection.scalars(query.order_by(MESSAGES.c.number).with_for_update()))
+        locked.update(connection.scalars(_IN_STATES, {"numbers": chunk, "states": states}))
     return locked
 
 

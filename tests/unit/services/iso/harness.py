@@ -105,7 +105,14 @@ class GatewayHarness:
             self.database, self.vault, writer, self.outbox, self.metrics, clock
         )
         reserve_ms = CLAIM_MS if self.shared_account else 0
-        self.intake = Intake(self.database, self.vault, clock, self.zone, reserve_ms=reserve_ms)
+        self.intake = Intake(
+            self.database,
+            self.vault,
+            clock,
+            self.zone,
+            reserve_ms=reserve_ms,
+            shared_account=self.shared_account,
+        )
         attempts = PaymentAttempts(UnusedIds(), UnusedIds(), self.database, self.vault)
         parts = WorkerDependencies(
             self.database,
@@ -118,7 +125,7 @@ class GatewayHarness:
             self.shared_account,
         )
         self.worker = GatewayWorker(parts, open_after_ms=30_000)
-        self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.worker.wake)
+        self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.worker.accept)
         await self.intake.begin()
         await self.outbox.flush()
 

@@ -18,7 +18,7 @@ STEPS = ("add_messages", "release_file", "add_entries", "delete_entries")
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.parametrize("step", [*STEPS, "stage", "publish"])
 async def test_gateway_resumes_after_crash_at_any_step(tmp_path, monkeypatch, step, when, is_large):
-    if is_large:
+    if is_large or step == "release_file":  # a small file is stored as released
         monkeypatch.setattr(inbox, "SMALL_FILE_BYTES_MAX", 0)
     ids = make_uetrs(3)
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")

@@ -82,7 +82,7 @@ async def read_due_rows(bank):
 )
 @pytest.mark.parametrize("is_large", [False, True], ids=["small", "large"])
 async def test_temporary_full_disk_loses_no_payment_or_response(bank, monkeypatch, steps, is_large):
-    if is_large:
+    if is_large or "release_file" in steps:  # a small file is stored as released
         monkeypatch.setattr(inbox, "SMALL_FILE_BYTES_MAX", 0)
     write_input_file(bank, "day.xml", make_uetrs(3))
     with simulate_full_disk(*steps.split()):

@@ -25,6 +25,7 @@ from tallystick.wallet.transport.endpoints import Silent
 from tests.books.hub_customers import ERIKA, make_order, open_hub_bank
 from tests.unit.network.iso20022.samples import UETR, sample_document
 from tests.unit.services.iso.harness import GatewayHarness, Killed, make_uetrs, payment_xml
+from tests.work_counts import count_work
 
 IDENTITY = Identity(1, b"a" * 20)
 UETRS = make_uetrs(4)
@@ -201,7 +202,23 @@ async def test_instance_of_a_former_account_claims_nothing(instances):
     first, second = instances
     await second.database.write(store_ownership.acquire, Identity(1, b"b" * 20), (), b"", 0)
     await first.take(PAYMENTS[0])
-    assert await first.worker._read_due_messages() == []
+    first.worker.accept(await first.intake.ingest_request(PAYMENTS[1].encode()))
+    assert first.worker._parsed == {}
+    assert await first.worker._select_batch() == []
+
+
+async def test_new_request_needs_no_claim_until_its_reservation_is_about_to_end(instances):
+    first, second = instances
+    assert await first.worker._select_batch() == []
+    first.worker._poll_s = math.inf
+    first.worker.accept(await first.intake.ingest_request(PAYMENTS[0].encode()), is_request=True)
+    with count_work(first.database) as transactions:
+        assert len(await first.worker._select_batch()) == 1
+    assert not transactions.counts
+    second.now_ms = first.now_ms = first.now_ms + worker.CLAIM_MS
+    assert len(await second.worker._select_batch()) == 1
+    assert await first.worker._select_batch() == []
+    assert (first.worker._parsed, first.worker._admitted) == ({}, set())
 
 
 async def test_impaired_or_draining_instance_leaves_messages_to_the_other(instances):

@@ -4,13 +4,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from tallystick.services.books.compliance.screening.lists import list_versions
 from tallystick.services.books.compliance.screening.requests import (
+    ScreeningRequest,
+    add_requests,
     incoming_request_key,
     outgoing_request_key,
 )
 from tallystick.services.db.connections import open_database
 from tallystick.services.iso.messages.data_subjects import resolve_data_subjects
-from tallystick.services.iso.screening.screener import MessageScreening, MessageToScreen
+from tallystick.services.iso.screening.named_parties import extract_parties
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
 from tests.unit.network.iso20022.samples import parse_single_message
 from tests.unit.services.fraud.screening.screening_bank import screening_bank
@@ -50,5 +53,7 @@ async def request_screening(bank, parties, text: str, position: int | None = Non
         else incoming_request_key(position)
     )
     until_ms = parties.fake_ledger.now_ms if position is None else 0
-    request = MessageToScreen(message.canonical, subjects, key, account, position, until_ms)
-    await MessageScreening(bank.database, bank.vault, ALDER, lambda: 0).request([request])
+    named = extract_parties(message.canonical)
+    request = ScreeningRequest(key, ALDER, account, position, until_ms, subjects, named)
+    if await bank.database.read(list_versions, ALDER):
+        await bank.database.write_durably(add_requests, bank.vault, [request])

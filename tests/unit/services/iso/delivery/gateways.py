@@ -47,6 +47,7 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
 )
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
+from tallystick.services.iso.store.interbank_store import Row, upsert_rows
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
@@ -68,6 +69,18 @@ class FakeRootKeys:
     async def fetch_root_keys(self, bank: int) -> RootKeys:
         account = self._ledger.ledger.account(self._ledger.get_root_holder(bank).account)
         return RootKeys(account.keys, account.threshold)
+
+
+class StoringSender(InterbankSender):
+    async def hand_over(self, bank: int, payments: Sequence[OutboundPayment]) -> list[Any]:
+        """Send messages and store their evidence, as the payment processor does. Return each
+        one's commitment or failure.
+        """
+        results = await self.send_payments(bank, payments)
+        await self._database.write_durably(
+            upsert_rows, [*{row.key: row for row in results if isinstance(row, Row)}.values()]
+        )
+        return [result.root if isinstance(result, Row) else result for result in results]
 
 
 class GatewayHarness:
@@ -116,7 +129,7 @@ class GatewayHarness:
         local_gateway = LocalGateway(self.folder / "hub-card.json", self.folder / "hub-keys.json")
         clock = lambda: ledger.now_ms  # noqa: E731
         self.descriptors = DescriptorStore(self.database, digester, FakeRootKeys(ledger), clock)
-        self.sender = InterbankSender(local_gateway, self.descriptors, self.database, self.vault)
+        self.sender = StoringSender(local_gateway, self.descriptors, self.database, self.vault)
         gate = DeliveryGate(self.vault, self.bank, self.holds_back_hits)
         self.receiver = EnvelopeReceiver(
             local_gateway,

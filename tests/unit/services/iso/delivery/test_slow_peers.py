@@ -24,13 +24,13 @@ class FakeSender:
         self.responds = asyncio.Event()
         self.called: list[int] = []
 
-    async def hand_over(self, bank, messages):
+    async def send_payments(self, bank, messages):
         self.called.append(bank)
         if bank == SLOW:
             await self.responds.wait()
         return [b"root"] * len(messages)
 
-    tell = hand_over
+    tell = send_payments
 
 
 @pytest.fixture(autouse=True)

@@ -23,12 +23,12 @@ async def gateway(tmp_path, monkeypatch):
     async with running_gateway(tmp_path, database) as harness:
         harness.commits, add_messages = [], message_store.add_messages
 
-        def count_messages(connection, file, messages, now_ms):
+        def count_messages(connection, file, messages, *times_ms):
             harness.commits.append(len(messages))
-            add_messages(connection, file, messages, now_ms)
+            add_messages(connection, file, messages, *times_ms)
 
         monkeypatch.setattr(message_store, "add_messages", count_messages)
-        parts = harness.intake, harness.answers, lambda: None, lambda: harness.now_ms / 1_000
+        parts = harness.intake, harness.answers, lambda _: None, lambda: harness.now_ms / 1_000
         harness.inbox = Inbox(tmp_path / "in", *parts)
         yield harness
     await database.close()
@@ -157,7 +157,7 @@ async def test_store_failure_reaches_every_request_of_the_batch(gateway, monkeyp
 
     texts = payment_xml(UETR), sample_document("camt.056.001.08")
     with monkeypatch.context() as patch:
-        patch.setattr(message_store, "release_file", fail)
+        patch.setattr(message_store, "add_messages", fail)
         errors = await post_together(gateway, *texts)
     assert [type(error) for error in errors] == [OperationalError] * 2
     assert [result.new for result in await post_together(gateway, *texts)] == [1, 1]

@@ -42,7 +42,7 @@ def restart_inbox(gateway):
         gateway.file.parent,
         gateway.intake,
         gateway.answers,
-        lambda: None,
+        lambda _: None,
         lambda: gateway.now_ms / 1000,
     )
 

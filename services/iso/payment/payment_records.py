@@ -1,0 +1,43 @@
+"""Stores everything that must be durable before payments are submitted, in one transaction."""
+
+from collections.abc import Collection, Mapping, Sequence
+
+from sqlalchemy import Connection, select
+
+from tallystick.services.books.compliance.screening.requests import outgoing_request_key
+from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.books.database.store.customer_payments import add_customer_payments
+from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.screening.screener import MessageScreening
+from tallystick.services.iso.store import interbank_store, message_store
+
+
+def store_signed(
+    connection: Connection,
+    screening: MessageScreening,
+    payer: bytes,
+    payments: Sequence[RoutedPayment],
+    signed: Mapping[int, bytes],
+    postponed_ids: Collection[bytes],
+) -> tuple[set[int], list[bytes]]:
+    """Store the payments' customers, evidence, screening requests and signed transactions.
+
+    Returns the numbers of the messages that must not be submitted, and the requests' keys.
+    """
+    until_ms = max(payment.until_ms for payment in payments)
+    open_ids = message_store.lock_unsigned_messages(connection, (item.row.key for item in payments))
+    payments = [payment for payment in payments if payment.row.key in open_ids]
+    add_customer_payments(connection, [item.customer for item in payments if item.customer])
+    interbank_store.upsert_rows(connection, [item.evidence for item in payments if item.evidence])
+    ids_by_key = {outgoing_request_key(payer, id_): id_ for id_ in postponed_ids}
+    requested_ids = set()
+    if ids_by_key:  # a message that will be sent again keeps its request
+        query = select(REQUESTS.c.key).where(REQUESTS.c.key.in_(ids_by_key))
+        requested_ids = {ids_by_key[key] for key in connection.scalars(query)}
+    messages = [
+        (payment.row, payment.message)
+        for payment in payments
+        if not payment.needs_approval and payment.row.key not in requested_ids
+    ]
+    keys = screening.add_outgoing_requests(connection, payer, messages, until_ms)
+    return message_store.store_signed(connection, signed, list(open_ids)), keys

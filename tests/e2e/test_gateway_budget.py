@@ -1,0 +1,213 @@
+"""The work of the payer's gateway for one batch, from the request to its ACSC, is fixed."""
+
+import asyncio
+import re
+import shutil
+import uuid
+from collections import Counter
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from benches.iso import build_transfer_xml
+from localnet.gateway import LocalGateway
+from localnet.network import LocalNetwork
+from tallystick.common.clock import unix_ms
+from tallystick.network.transport.https_client import pinned_tls_context
+from tallystick.node.api import ledger_reads
+from tallystick.services.books.compliance.screening.lists import ListVersion, activate_list
+from tallystick.services.books.compliance.screening.requests import has_unscreened_requests
+from tallystick.services.iso import api, worker
+from tallystick.services.iso.delivery.sender import DeliveryFailure
+from tallystick.services.iso.payment import duplicate_check
+from tallystick.services.personal_data import vault
+from tallystick.testing import running_network
+from tallystick.wallet.transport.endpoints import Silent
+from tests.e2e.gateway import execute_sql, run_gateway
+from tests.work_counts import count_work
+
+PER_BATCH = {
+    "reads": 4,  # approvals, routes, customers, and the other bank's descriptor
+    "durable commits": 3,  # the messages, all that precedes their submission, and the responses
+    "statements": 34,
+    "key reads": 6,
+    "key statements": 8,
+    "decryptions": 1,  # the directory's entry for the other bank
+    "thread jobs": 13,
+    "node requests": 2,  # the lookup of the ids, from one validator, and the submission
+}
+FOLDER_PER_BATCH = {"commits": 1, "statements": 1, "thread jobs": 3, "fsyncs": 3}
+"""What an output folder adds, besides the fsync of each file."""
+ENCRYPTIONS_PER_PAYMENT = 5
+"""The message, its customer, its screening request, its evidence and its response."""
+
+
+@pytest.fixture(scope="module")
+def payer(tmp_path_factory):
+    """Yield bank-a's gateway, which is not running. That of bank-b receives in another thread."""
+
+    async def receive():
+        async with run_gateway(payee.folder) as hub:
+            started.set_result(await hub.gateway.server.start("127.0.0.1", payee.port))
+            await asyncio.wrap_future(stopped)
+            await hub.gateway.server.stop()
+
+    folder = tmp_path_factory.mktemp("gateway-budget") / "network"
+    with running_network(folder, members=1, latest_level=True) as net, ThreadPoolExecutor() as pool:
+        net.fund(net.account("bank-a"), "100000.00", "EUR")
+        payer, payee = (LocalGateway(LocalNetwork(folder), name) for name in ("bank-a", "bank-b"))
+        payer.create_config()
+        payee.create_config()
+        payer.trust_gateway(payee)
+        started, stopped = Future(), Future()
+        pool.submit(asyncio.run, receive())
+        try:
+            started.result(120)
+            yield payer
+        finally:
+            stopped.set_result(None)
+
+
+@asynccontextmanager
+async def serve_payer(payer: LocalGateway, folder: Path, works: bool = True, **settings):
+    """Run the server and the worker of a bank that screens. Yield it and a function that posts."""
+    shutil.copytree(payer.folder, folder, dirs_exist_ok=True)
+    connector = aiohttp.TCPConnector(ssl=pinned_tls_context(payer.certificate), limit=0)
+    headers = {"Authorization": f"Bearer {payer.network.token(payer.bank)}"}
+    async with (
+        run_gateway(folder, answer_s=120, **settings) as hub,
+        aiohttp.ClientSession(connector=connector, headers=headers) as session,
+    ):
+        version = ListVersion(payer.network.bank_ids[payer.bank], "list", 1, b"", 0, 0, "", 0, 0)
+        await hub.database.write(activate_list, version, b"")
+        port = await hub.gateway.server.start("127.0.0.1", 0)
+
+        async def post(*texts):
+            body = f"<All>{''.join(texts)}</All>"
+            async with session.post(f"https://127.0.0.1:{port}/v1/iso20022", data=body) as response:
+                return f"{response.status} {response.headers.get('Retry-After')} {await response.text()}"
+
+        task = asyncio.create_task(hub.gateway.worker.run() if works else asyncio.sleep(0))
+        try:
+            yield hub, post
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+            await hub.gateway.server.stop()
+
+
+def build_payments(count: int, has_transaction_ids: bool = False) -> list[str]:
+    texts = [build_transfer_xml(number) for number in range(count)]
+    if has_transaction_ids:
+        return [text.replace("<UETR>", f"<TxId>{uuid.uuid4().hex}</TxId><UETR>") for text in texts]
+    return texts
+
+
+async def measure_batch(hub, post, folder: Path, texts: list[str]):
+    keys, endpoints = hub.gateway.worker._parts.vault, hub.gateway.monitor.wallet.endpoints
+    exchange = endpoints.exchange
+
+    def count_request(endpoint, method, path, *arguments, **options):
+        work.add("node requests", path)
+        return exchange(endpoint, method, path, *arguments, **options)
+
+    keys.clear_cache()
+    with count_work(hub.database, keys, folder) as work, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(endpoints, "exchange", count_request)
+        assert (await post(*texts)).count("<TxSts>ACSC<") == len(texts)
+    return work
+
+
+@pytest.fixture(autouse=True)
+def _no_timers(monkeypatch):
+    """Keep the machine's speed from adding a poll or a read of keys."""
+    monkeypatch.setattr(worker, "POLL_INTERVAL_S", 3_600)
+    monkeypatch.setattr(worker, "RECHECK_MS", 3_600_000)
+    monkeypatch.setattr(worker, "UNREAD_MS_MAX", 3_600_000)
+    monkeypatch.setattr(api, "FIRST_POLL_S", 3_600)
+    monkeypatch.setattr(vault, "KEY_CACHE_S", 3_600)
+
+
+@pytest.mark.parametrize("deliver_to", ["folder", "https"])
+async def test_work_per_batch_does_not_grow_with_its_size(payer, tmp_path, deliver_to):
+    async with serve_payer(payer, tmp_path, deliver_to=deliver_to) as (hub, post):
+        await post(*build_payments(20))  # registers the data subjects
+        for size in (1, 20):
+            work = await measure_batch(hub, post, tmp_path, build_payments(size))
+            expected = Counter(PER_BATCH) + Counter(encryptions=ENCRYPTIONS_PER_PAYMENT * size)
+            if deliver_to == "folder":
+                expected += Counter(FOLDER_PER_BATCH) + Counter(fsyncs=size)
+            assert work.counts == expected, work.describe()
+
+
+async def test_claim_adds_two_requests_and_a_lost_claim_has_no_effect(payer, tmp_path):
+    async with serve_payer(payer, tmp_path) as (hub, post):
+        await post(*build_payments(1))
+        texts = build_payments(20, has_transaction_ids=True)
+        work = await measure_batch(hub, post, tmp_path, texts)
+        assert work.counts["node requests"] == PER_BATCH["node requests"] + 2, work.describe()
+        assert work.counts["reads"] == PER_BATCH["reads"]
+        copy = re.sub("<UETR>.*</UETR>", "", texts[0])
+        work = await measure_batch(hub, post, tmp_path, [copy])
+        assert "store_signed" not in work.describe()
+        assert "/v1/transactions" not in work.describe()
+
+
+async def test_lookups_after_pruning_take_one_request_unless_the_books_are_behind(
+    payer, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(ledger_reads, "_has_full_history", lambda _: False)
+    async with serve_payer(payer, tmp_path) as (hub, post):
+        await post(*build_payments(1))
+        for time_ms, single_count in (unix_ms(), 0), (0, 3):
+            execute_sql(tmp_path, f"UPDATE blocks_1 SET time_ms = {time_ms}")
+            work = await measure_batch(hub, post, tmp_path, build_payments(3))
+            assert work.counts["node requests"] == PER_BATCH["node requests"] + single_count
+
+
+async def test_lookup_that_times_out_is_not_repeated_for_each_id(payer, tmp_path, monkeypatch):
+    async def time_out(endpoint, method, path, *_, **__):
+        paths.append(path)
+        raise Silent(endpoint.name, "timed out", sent=True)
+
+    monkeypatch.setattr(duplicate_check, "LOOKUP_TIMEOUT_S", 0)
+    async with serve_payer(payer, tmp_path) as (hub, _):
+        paths = []
+        monkeypatch.setattr(hub.gateway.monitor.wallet.endpoints, "exchange", time_out)
+        check = hub.gateway.worker._parts.inquiries.ledger.before
+        results = await check.find_earlier_transactions([bytes([n]) * 32 for n in range(40)])
+        assert [result.is_unknown for result in results.values()] == [True] * 40
+        assert len(paths) == 1
+
+
+async def test_overloaded_gateway_refuses_a_new_payment_but_answers_a_resend(
+    payer, tmp_path, monkeypatch
+):
+    stored, new = build_payments(2)
+    async with serve_payer(payer, tmp_path) as (_, post):
+        response = await post(stored)
+        with monkeypatch.context() as patch:
+            patch.setattr(worker, "ADMITTED_MAX", 0)
+            assert (await post(new)).startswith("429 1 ")
+            assert await post(stored) == response
+        assert "<TxSts>ACSC<" in await post(new)
+
+
+async def test_retry_stores_no_record_again_while_the_other_bank_is_down(payer, tmp_path):
+    class UnreachableBank:
+        async def hand_over(self, bank, payments):
+            return [DeliveryFailure("", "it is down")] * len(payments)
+
+    async with serve_payer(payer, tmp_path, works=False) as (hub, _):
+        parts = hub.gateway.worker._parts
+        sender, parts.processor._sender = parts.processor._sender, UnreachableBank()
+        assert await hub.answers(*build_payments(2)) == ["PDNG"] * 2
+        assert await hub.database.read(has_unscreened_requests)
+        with count_work(hub.database, parts.vault) as work:
+            assert await hub.process_messages() == []
+        assert work.counts["encryptions"] == 0, work.describe()
+        parts.processor._sender = sender
+        assert await hub.process_messages() == ["ACSC"] * 2
