@@ -1,7 +1,9 @@
 """Checks an incoming payment's accounts against its message, the ledger and the payee directory."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final
+from functools import lru_cache
+
+from sqlalchemy import Executable, Table, select
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Underlying
@@ -10,15 +12,13 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.bank_accounts import (
     list_pooled_accounts,
 )
-from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import build_rejection
 from tallystick.services.personal_data.payee_directory import build_lookup_identifier
+from tallystick.services.personal_data.person_keys import KEY_LIST, batched
 
 Directory = Callable[[ReadSnapshot, Collection[str]], Mapping[str, AccountId]]
 """Maps account identifiers to the ledger accounts in this bank's payee directory."""
-
-ACCOUNTS_PER_QUERY: Final = 500
 
 
 def find_account_mismatches(
@@ -62,14 +62,17 @@ def find_account_mismatches(
 def _read_account_banks(
     snapshot: ReadSnapshot, accounts: set[AccountId]
 ) -> dict[bytes, int | None]:
-    sorted_accounts = sorted(accounts)
+    query = _select_banks(snapshot.tables.accounts)
     return {
-        account: party.participant
-        for start in range(0, len(sorted_accounts), ACCOUNTS_PER_QUERY)
-        for account, party in load_parties_by_account(
-            snapshot, sorted_accounts[start : start + ACCOUNTS_PER_QUERY]
-        ).items()
+        account: bank
+        for batch in batched(accounts)
+        for account, bank in snapshot.connection.execute(query, {"keys": batch})
     }
+
+
+@lru_cache(maxsize=2)
+def _select_banks(accounts: Table) -> Executable:
+    return select(*accounts.c["account", "participant"]).where(accounts.c.account.in_(KEY_LIST))
 
 
 def _find_bank_error(

@@ -11,10 +11,11 @@ and a message that is erased later is not requested again.
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 import structlog
-from sqlalchemy import Connection, delete, func, insert, select
+from sqlalchemy import Connection, Executable, Table, bindparam, delete, func, insert, select
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import Status
@@ -141,26 +142,10 @@ class LostMessages:
         """
         viewer = Viewer("iso", participant=self._bank)
         snapshot, _ = stop_before_gap(snapshot, viewer, decode_position(after))
-        payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts
-        payer = accounts.alias("payer")
-        payee = accounts.alias("payee")
         newest_position = last_block_position(snapshot.as_of.height)
-        rows = snapshot.connection.execute(
-            select(payments.position, payments.id, payer.c.participant)
-            .select_from(snapshot.tables.payments)
-            .join(payer, payer.c.number == payments.payer)
-            .join(payee, payee.c.number == payments.payee)
-            .where(
-                payments.position.between(after + 1, newest_position),
-                payments.status == int(Status.SETTLED),
-                payments.request.is_not(None),
-                payee.c.participant == self._bank,
-                payer.c.participant != self._bank,
-                payer.c.participant.in_(select(HUB_CARDS.c.bank)),
-            )
-            .order_by(payments.position)
-            .limit(PAGE_MAX)
-        ).all()
+        query = _select_credits(snapshot.tables.payments, snapshot.tables.accounts, self._bank)
+        span = {"first": after + 1, "last": newest_position, "count": PAGE_MAX}
+        rows = snapshot.connection.execute(query, span).all()
         positions = {
             Key(Side.GOT, row.participant, row.id): row.position
             for row in rows
@@ -169,6 +154,26 @@ class LostMessages:
         has_more = len(rows) == PAGE_MAX
         next_position = rows[-1].position if has_more else max(after, newest_position)
         return positions, next_position, has_more
+
+
+@lru_cache(maxsize=2)
+def _select_credits(payments: Table, accounts: Table, bank: int) -> Executable:
+    payer, payee = accounts.alias("payer"), accounts.alias("payee")
+    return (
+        select(payments.c.position, payments.c.id, payer.c.participant)
+        .join_from(payments, payer, payer.c.number == payments.c.payer)
+        .join(payee, payee.c.number == payments.c.payee)
+        .where(
+            payments.c.position.between(bindparam("first"), bindparam("last")),
+            payments.c.status == int(Status.SETTLED),
+            payments.c.request.is_not(None),
+            payee.c.participant == bank,
+            payer.c.participant != bank,
+            payer.c.participant.in_(select(HUB_CARDS.c.bank)),
+        )
+        .order_by(payments.c.position)
+        .limit(bindparam("count"))
+    )
 
 
 def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:

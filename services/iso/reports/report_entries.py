@@ -35,6 +35,7 @@ from tallystick.services.iso.reports.account_ids import short_account_number
 from tallystick.services.iso.reports.booked_balances import booked_balance_change_minor
 
 _NOTES: Final[dict[int | None, str]] = {SEIZE: "Seizure", REDEEM: "Redemption"}
+_SIDE_FIELDS: Final = "debtor_account", "debtor_agent", "creditor_account", "creditor_agent"
 UNAPPLIED_NOTE: Final = "Unapplied funds. Credit no customer until the payment message arrives."
 
 
@@ -210,21 +211,20 @@ def build_entries(
     account_ids = {line.account for line, _ in amounts}
     counterparty_ids = {line.other.account for line, _ in amounts if line.other}
     sides = read_report_account_details(snapshot, data_source, account_ids | counterparty_ids)
-    payments = {
-        payment
-        for line, amount_minor in amounts
-        if (payment := _to_reported_payment(line, amount_minor, sides)) is not None
-    }
+    line_payments = [_to_reported_payment(*amount, sides) for amount in amounts]
+    payments = set(filter(None, line_payments))
     withheld = data_source.withheld(snapshot.connection, payments)
     shown = payments - withheld.keys() if has_details else set()
     messages = data_source.messages(snapshot.connection, shown)
     entries = []
-    for line, amount_minor in amounts:
-        details = _build_ledger_details(line, amount_minor, sides)
-        payment = _to_reported_payment(line, amount_minor, sides)
+    for (line, amount_minor), payment in zip(amounts, line_payments, strict=True):
         stored_message = None if payment is None else messages.get(payment)
-        if stored_message is not None:
-            details = _fill_missing_details(extract_details(*stored_message), details)
+        details = None if stored_message is None else extract_details(*stored_message)
+        if details is None:
+            details = _build_ledger_details(line, amount_minor, sides)
+        elif not (details.ids.uetr and all(getattr(details, name) for name in _SIDE_FIELDS)):
+            from_ledger = _build_ledger_details(line, amount_minor, sides)
+            details = _fill_missing_details(details, from_ledger)
         note = _get_entry_note(line)
         if payment in withheld:  # The hub must not find a customer to credit.
             details = replace(details, creditor_account=None, family="OTHR")
@@ -299,8 +299,9 @@ def _fill_missing_details(from_message: Details, from_ledger: Details) -> Detail
     if from_message.ids.transaction and not from_message.ids.uetr:  # as in an unapplied credit
         ids = replace(from_message.ids, uetr=from_ledger.ids.uetr)
         from_message = replace(from_message, ids=ids)
-    names = ("debtor_account", "debtor_agent", "creditor_account", "creditor_agent")
     return replace(
         from_message,
-        **{name: getattr(from_message, name) or getattr(from_ledger, name) for name in names},
+        **{
+            name: getattr(from_message, name) or getattr(from_ledger, name) for name in _SIDE_FIELDS
+        },
     )
