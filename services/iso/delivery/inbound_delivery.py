@@ -7,7 +7,6 @@ files.
 """
 
 import asyncio
-import time
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import lru_cache, partial
@@ -50,7 +49,7 @@ DELIVERY_BATCH_MAX: Final = 500
 """Maximum number of messages delivered in one pass."""
 POLL_INTERVAL_S: Final = 0.5
 """Longest interval between two polls for settled payments."""
-INTERVAL_S_MIN: Final = 0.02
+INTERVAL_S_MIN: Final = 0.01
 """Shortest interval between two passes."""
 IDLE_POLL_S: Final = 5.0
 """Interval between two polls while no message awaits delivery."""
@@ -140,13 +139,12 @@ class InboundDelivery:
         """Deliver until cancelled."""
         progress = self._books.database.watch(Topic.LEDGER, Topic.SCREENED)
         while True:
-            started_s = time.monotonic()
             try:
-                if await self.deliver_settled() < DELIVERY_BATCH_MAX:
-                    # Rest for as long as the pass took, so that batches grow with the load.
-                    interval_s = max(INTERVAL_S_MIN, 2 * (time.monotonic() - started_s))
+                delivered_count = await self.deliver_settled()
+                if not delivered_count:
                     await self._wait_for_message()
-                    await progress.wait(POLL_INTERVAL_S, interval_s)
+                if delivered_count < DELIVERY_BATCH_MAX:
+                    await progress.wait(POLL_INTERVAL_S, INTERVAL_S_MIN)
             except (OperationalError, Refused, OSError) as error:
                 log.warning(
                     "cannot deliver the messages of settled payments; will retry", why=str(error)
