@@ -7,7 +7,7 @@ error is logged.
 """
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
@@ -15,7 +15,7 @@ T = TypeVar("T")
 FAILED_TASK_KEY: Final = "background_task"
 """The key of the failed task's name in the context passed to the loop's exception handler."""
 
-_CANCELLED_TASKS: Final[set[asyncio.Task[Any]]] = set()
+_DETACHED_TASKS: Final[set[asyncio.Task[Any]]] = set()
 """Keeps detached tasks from being garbage collected while they clean up."""
 
 
@@ -38,19 +38,25 @@ async def cancel_and_wait(task: asyncio.Task[Any] | None) -> None:
         await asyncio.wait([task])
 
 
-async def run_detached(coroutine: Coroutine[object, object, T]) -> T:
-    """Await a coroutine. If the caller is cancelled, cancel it too, but do not wait for its end."""
+async def run_detached(
+    coroutine: Coroutine[object, object, T], may_cancel: Callable[[], bool] = lambda: True
+) -> T:
+    """Await a coroutine. If the caller is cancelled, do not wait for its end, and cancel it too if
+    `may_cancel()` allows that.
+    """
     task = asyncio.create_task(coroutine)
     try:
         return await asyncio.shield(task)
     finally:
-        if task.cancel():
-            _CANCELLED_TASKS.add(task)
+        if not task.done():
+            if may_cancel():
+                task.cancel()
+            _DETACHED_TASKS.add(task)
             task.add_done_callback(_forget_task)
 
 
 def _forget_task(task: asyncio.Task[Any]) -> None:
-    _CANCELLED_TASKS.discard(task)
+    _DETACHED_TASKS.discard(task)
     if not task.cancelled():
         task.exception()  # otherwise asyncio logs it
 

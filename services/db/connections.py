@@ -374,6 +374,8 @@ class PostgresDatabase:
         self._read_engines.append(create_read_engine(primary, "read-write"))
         self._last_durable_write_s = -math.inf
         """Time of this process's last durable write."""
+        self._committing: set[Any] = set()
+        """The asyncpg connections that await the result of a commit."""
         self._changes = get_session_monitor(primary).changes
         changes.announce_writes(self._write_engine.sync_engine)
 
@@ -392,19 +394,19 @@ class PostgresDatabase:
             *preferred_engines, fallback_engine = engines
             for engine in preferred_engines:
                 try:
-                    return await _run_transaction(engine, run)
+                    return await self._run_transaction(engine, run)
                 except Exception as error:
                     # The server is down, or it cancelled the read because of a replication
                     # conflict.
                     if not get_sqlstate(error).startswith(RETRYABLE_READ_STATES):
                         raise
-            return await _run_transaction(fallback_engine, run)
+            return await self._run_transaction(fallback_engine, run)
 
     async def write(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
         with _translate_errors(postgres_error_message):
-            return await _run_transaction(
+            return await self._run_transaction(
                 self._write_engine, lambda connection: work(connection, *args, **kwargs)
             )
 
@@ -418,7 +420,7 @@ class PostgresDatabase:
         with _translate_errors(postgres_error_message):
             for attempts_left in reversed(range(WRITE_ATTEMPTS_MAX)):
                 try:
-                    result = await _run_transaction(self._write_engine, run_synchronously)
+                    result = await self._run_transaction(self._write_engine, run_synchronously)
                     break
                 except Exception as error:
                     if not attempts_left or get_sqlstate(error) not in WRITE_CONFLICT_STATES:
@@ -430,26 +432,37 @@ class PostgresDatabase:
         """Do nothing: PostgreSQL deletes a table's file when the table is dropped."""
 
     async def close(self) -> None:
+        for driver in self._committing:
+            driver.terminate()  # before the event loop's shutdown can cancel the commit
         for engine in (self._write_engine, *self._read_engines):
             await engine.dispose()
 
+    async def _run_transaction(self, engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
+        """Run a transaction in its own task, so that cancelling the caller always succeeds.
 
-async def _run_transaction(engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
-    """Run a transaction in its own task, so that cancelling the caller always succeeds.
+        Otherwise the cleanup would wait for the server. If the connection were lost meanwhile, that
+        error would replace the cancellation, and a retry loop would continue. A commit is never
+        cancelled: the server would stop waiting for its standby, and expose unreplicated rows.
+        """
+        driver = None
 
-    Otherwise the cleanup would wait for the server. If the connection were lost meanwhile, that
-    error would replace the cancellation, and a retry loop would continue.
-    """
+        async def run() -> T:
+            nonlocal driver
+            async with engine.connect() as connection:
+                try:
+                    async with connection.begin():
+                        result, topics = await connection.run_sync(
+                            changes.run_and_collect_topics, work
+                        )
+                        driver = (await connection.get_raw_connection()).driver_connection
+                        self._committing.add(driver)
+                finally:
+                    self._committing.discard(driver)
+                if topics:
+                    await changes.notify(connection, topics)
+            return result
 
-    async def run() -> T:
-        async with engine.connect() as connection:
-            async with connection.begin():
-                result, topics = await connection.run_sync(changes.run_and_collect_topics, work)
-            if topics:
-                await changes.notify(connection, topics)
-        return result
-
-    return await run_detached(run())
+        return await run_detached(run(), may_cancel=lambda: driver is None)
 
 
 def _create_postgres_engine(

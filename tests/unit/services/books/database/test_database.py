@@ -74,7 +74,9 @@ async def test_only_durable_writes_use_synchronous_commit(url: str) -> None:
     await database.close()
 
 
-async def test_only_durable_writes_wait_for_standby(server: Server) -> None:
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_only_durable_writes_wait_for_standby(server: Server, is_cancelled: bool) -> None:
+    """Cancelling the commit would expose it before it is replicated."""
     database = open_database(server.create_database())
     await database.write(run_sql, "create table notes (words text)")
     server.sql("alter system set synchronous_standby_names = 'away'")
@@ -88,13 +90,21 @@ async def test_only_durable_writes_wait_for_standby(server: Server) -> None:
     )
     while await database.read(run_sql, waiters_query) != [(1,)]:
         await asyncio.sleep(0.01)
+    if is_cancelled:
+        durable_write.cancel()
+        await asyncio.sleep(0.5)  # a cancellation request would have reached the server
+        await database.close()  # it reconnects on its next use
     await database.write(run_sql, "insert into notes values ('follows from the ledger')")
     assert await database.read(run_sql, "select words from notes") == [("follows from the ledger",)]
-    assert not durable_write.done()
+    assert durable_write.done() == is_cancelled
     server.sql("alter system reset synchronous_standby_names")
     server.sql("select pg_reload_conf()")
-    await durable_write
-    assert len(await database.read(run_sql, "select words from notes")) == 2
+    while await database.read(run_sql, waiters_query) != [(0,)]:
+        await asyncio.sleep(0.01)
+    await asyncio.wait([durable_write])
+    assert is_cancelled or durable_write.exception() is None
+    while len(await database.read(run_sql, "select words from notes")) != 2:
+        await asyncio.sleep(0.01)
     await database.close()
 
 
