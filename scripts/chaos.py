@@ -41,7 +41,7 @@ class Campaign:
     outage_s: float = 60.0
     """How long an instance stays frozen or cut off."""
     restarts_all: bool = True
-    """Whether the validators, the other bank's services and a killed primary are restarted."""
+    """Whether `restart` includes the validators and the other bank's services."""
     fault_counts: Counter[str] = field(default_factory=Counter)
 
     def run(self, minutes: float, per_s: float = 1.0) -> list[str]:
@@ -107,7 +107,7 @@ class Campaign:
                 with victim.cut_network():
                     time.sleep(self.outage_s)
             case "failover":
-                network.cluster.fail_over(restarts=self.restarts_all)
+                network.cluster.fail_over()
             case _:
                 for instance in network.redundant_bank.instances:
                     instance.restart()

@@ -32,6 +32,7 @@ PORTS: Final = 8
 ETCD: Final = "etcd"
 START_S: Final = 120.0
 """Startup timeout for the three servers, two of which are copied from the first."""
+LOG_LINES: Final = 25
 STOP_S: Final = 10.0
 """How long Patroni may take to shut down cleanly."""
 PACKAGES: Final = {
@@ -88,16 +89,27 @@ class PatroniCluster:
         name = wait_until(self.find_primary, "no PostgreSQL server is the primary", START_S)
         return self.list_servers()[MACHINES.index(name)]
 
-    def fail_over(self, *, restarts: bool = True) -> None:
-        """Kill the primary's machine, and wait for its successor. Then optionally restart it."""
+    def fail_over(self) -> None:
+        """Kill the primary's machine, and start it again once another has taken over."""
         crash_machine("primary", self.kept)
         self.find_primary_server()
-        if restarts:
-            start(self.kept)
+        start(self.kept)
 
     def is_healthy(self) -> bool:
         """Return whether all three servers are running and one of them is a synchronous standby."""
         return sorted(self.fetch_roles().values()) == ["confirms", "primary", "replica"]
+
+    def wait_until_healthy(self) -> None:
+        """Wait for `is_healthy`. The error has each machine's role and the end of its log."""
+        try:
+            wait_until(self.is_healthy, "not all three PostgreSQL servers are running", START_S)
+        except ScriptError as error:
+            lines, roles = [str(error)], self.fetch_roles()
+            for name in MACHINES:
+                log = (self.kept.folder / f"{name}.log").read_text(errors="replace").splitlines()
+                events = [line for line in log if line[:1].isdigit() and "no action" not in line]
+                lines += [f"{name} ({roles.get(name, 'down')}):", *events[-LOG_LINES:]]
+            raise ScriptError("\n".join(lines)) from None
 
 
 def start(
@@ -144,11 +156,7 @@ def start(
     passwords = folder / "pgpass"
     if not passwords.exists():
         postgres.create_users(cluster.find_primary_server(), passwords)
-    wait_until(
-        cluster.is_healthy,
-        f"not all three PostgreSQL servers are running; see {folder}/machine*.log",
-        START_S,
-    )
+    cluster.wait_until_healthy()
     command = f"./scripts/services{{}} postgres{{}} --folder {directory.folder.parent}"
     return [
         (
