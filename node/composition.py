@@ -159,8 +159,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
         replica = _load_replica(lambda: Replica(genesis, store, signer, guard, now_ms))
         _match_keys_to_ledger(config, replica.ledger, signer)
         shared.attach_ledger(replica.ledger)
-        replica.checkpoints.signer = signer.checkpoint
-        replica.select_keys = signer.select_keys
+        replica.checkpoints.signer, replica.select_keys = signer.checkpoint, signer.select_keys
         writer = DiskWriter(store, guard, health=shared.health)
         driver = shared.build_driver(replica, writer, signer)
         driver.leadership.readiness = ReadinessSigner(signer, replica.ledger, config.data)
