@@ -171,10 +171,8 @@ class InterbankSender:
         wire_notices = [_to_notice(notice) for notice in notices if notice.notice not in oversized]
         contents = {notice.notice: (_require_content(notice.message), ()) for notice in notices}
         results = {**oversized, **await self._send_and_store(bank, wire_notices, contents)}
-        ordered_results = [results[notice.notice] for notice in notices]
-        return [
-            result if isinstance(result, DeliveryFailure) else None for result in ordered_results
-        ]
+        ordered = (results[notice.notice] for notice in notices)
+        return [result if isinstance(result, DeliveryFailure) else None for result in ordered]
 
     async def request_resend(self, bank: int, payments: Sequence[bytes]) -> list[DeliveryFailure]:
         """Ask a bank's gateway to send the messages of these payments again.

@@ -260,7 +260,10 @@ class Intake:
         file, now_ms = randbits(62), self._now_ms()
         message_store.add_messages(connection, file, messages, now_ms, now_ms + self._reserve_ms)
         numbers = message_store.find_numbers(connection, keys)
-        rows = {item.key: _build_row(item, numbers[item.key], now_ms, file) for item in messages}
+        rows = {}
+        for new in messages:
+            fields = new.key, new.name, State.RELEASED, b"".join(new.people), new.sealed, None
+            rows[new.key] = message_store.MessageRow(numbers[new.key], *fields, now_ms, file)
         # The account cannot change while these messages are open, so this follows the insert.
         owner = store_ownership.owner(connection) if self._shared_account else None
         return rows, self._shared_account == (owner and owner.account)
@@ -430,13 +433,6 @@ def _group_independent_files(
 def _list_referenced_ids(message: Message) -> list[bytes]:
     uetrs = [] if message.content is None else referenced_uetrs(message.content)
     return [id_ for uetr in uetrs for id_ in ids_for_uetr(uetr)]
-
-
-def _build_row(new: NewMessage, number: int, now_ms: int, file: int) -> message_store.MessageRow:
-    people = b"".join(new.people)
-    return message_store.MessageRow(
-        number, new.key, new.name, State.RELEASED, people, new.sealed, None, now_ms, file
-    )
 
 
 def _describe_rejection(error: BadFile | Unreadable) -> FileRejection:

@@ -3,7 +3,6 @@
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import chain
 
 from tallystick.network.iso20022.canonical_form import content_hash
 from tallystick.network.iso20022.message_commitment import message_root
@@ -13,16 +12,9 @@ from tallystick.services.books.database.store.approvals import (
     StoredApproval,
     build_signed_transaction,
 )
-from tallystick.services.iso.messages.payment_status import (
-    Verdict,
-)
-from tallystick.services.iso.payment.approval_requests import (
-    PaymentApprovals,
-    commit_to_message,
-)
-from tallystick.services.iso.payment.payment_routes import (
-    PaymentWithRow,
-)
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.payment.approval_requests import PaymentApprovals, commit_to_message
+from tallystick.services.iso.payment.payment_routes import PaymentWithRow
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
@@ -38,16 +30,15 @@ class ApprovalStage:
 
     async def apply(
         self,
-        by_bank: Mapping[int, Sequence[RoutedPayment]],
+        routed: Sequence[RoutedPayment],
         approvals: Mapping[bytes, StoredApproval],
         unpayable: list[tuple[PaymentWithRow, Verdict]],
     ) -> dict[int, list[RoutedPayment]]:
         """Give approved payments their approvals, and longer deadlines to those that need one.
 
-        A payment that cannot have such a deadline is moved to `unpayable`.
+        Returns them by the payee's bank. One that cannot have such a deadline goes to `unpayable`.
         """
         requests = self.approvals
-        routed = sorted(chain(*by_bank.values()), key=lambda payment: payment.row.number)
         approved = {}
         for payment in routed:
             if (approval := approvals.get(payment.row.key)) is None:
@@ -88,8 +79,8 @@ class ApprovalStage:
             if payment.root in (ZERO, root):  # otherwise the sent copy has just been erased
                 committed.append(replace(payment, root=root))
                 messages.append(message)
-        signed = await run_batch_signing(self.signing.wallet.signer, self._sign_each, committed)
-        await approvals.request(list(zip(signed, messages, strict=True)))
+        signed = await run_batch_signing(self.signing.wallet.signer, self.sign_payments, committed)
+        await approvals.request(list(zip(signed.values(), messages, strict=True)))
 
     def sign_payments(self, routed: Sequence[RoutedPayment]) -> dict[int, Signed]:
         """Sign the payments that have no approval, and return all by row number."""
@@ -100,9 +91,6 @@ class ApprovalStage:
             else self._sign_payment(payment)
             for payment in routed
         }
-
-    def _sign_each(self, routed: Sequence[RoutedPayment]) -> list[Signed]:
-        return [self._sign_payment(payment) for payment in routed]
 
     def _sign_payment(self, payment: RoutedPayment) -> Signed:
         return self.signing.sign(

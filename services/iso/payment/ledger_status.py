@@ -23,10 +23,7 @@ from tallystick.services.iso.messages.payment_status import (
     gateway_rejection_status,
 )
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
-from tallystick.services.iso.payment.duplicate_check import (
-    DuplicateCheck,
-    EarlierTransaction,
-)
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
     Route,

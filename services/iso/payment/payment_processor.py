@@ -11,12 +11,10 @@ signed bytes are in the database.
 """
 
 import asyncio
-from collections import defaultdict
 from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
-from itertools import chain
 from typing import Protocol
 
 from tallystick.network.iso20022.header_writer import RespondingBank
@@ -25,9 +23,7 @@ from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, R
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.database.store.approvals import (
-    StoredApproval,
-)
+from tallystick.services.books.database.store.approvals import StoredApproval
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment
 from tallystick.services.iso.messages.bank_codes import is_same_bank
@@ -38,10 +34,7 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
     gateway_rejection_status,
 )
-from tallystick.services.iso.payment.approval_requests import (
-    PaymentApprovals,
-    status_for_approval,
-)
+from tallystick.services.iso.payment.approval_requests import PaymentApprovals, status_for_approval
 from tallystick.services.iso.payment.approval_stage import ApprovalStage
 from tallystick.services.iso.payment.customer_check import CustomerCheck, OutgoingPayment
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
@@ -226,8 +219,8 @@ class PaymentProcessor:
         if blocked := await self._ledger.claims.claim_msg_ids(unsigned):
             yield blocked
         unsigned = [payment for payment in unsigned if payment[0].number not in blocked]
-        by_bank, refusals = await self._route_payments(unsigned, routes, lookup_ms)
-        by_bank = await self._approval_stage.apply(by_bank, approvals, refusals)
+        routed, refusals = await self._route_payments(unsigned, routes, lookup_ms)
+        by_bank = await self._approval_stage.apply(routed, approvals, refusals)
         reports = asyncio.Queue[StatusesByMessage | None]()
         report = reports.put_nowait
         # Each bank's payments proceed on their own, so a slow bank delays no others.
@@ -290,12 +283,9 @@ class PaymentProcessor:
         unsigned: Sequence[PaymentWithRow],
         known: Mapping[int, ResolvedPayment],
         lookup_ms: int,
-    ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[PaymentWithRow, Verdict]]]:
-        """Return the payable messages grouped by the payee's bank, and the statuses of the
-        others.
-        """
-        by_bank: dict[int, list[RoutedPayment]] = defaultdict(list)
-        unpayable = []
+    ) -> tuple[list[RoutedPayment], list[tuple[PaymentWithRow, Verdict]]]:
+        """Return the payable messages in order of arrival, and the statuses of the others."""
+        routed, unpayable = [], []
         resolved = [known[row.number] for row, _ in unsigned if row.number in known]
         if len(resolved) < len(unsigned):
             resolved = await self._statuses.resolve_payments(unsigned)
@@ -322,19 +312,17 @@ class PaymentProcessor:
                     message, amount.currency, lookup_ms
                 )
                 if isinstance(terms, SigningTerms):
-                    by_bank[route.bank].append(RoutedPayment(row, message, amount, route, terms))
+                    routed.append(RoutedPayment(row, message, amount, route, terms))
                     continue
                 verdict = terms
             unpayable.append(((row, message), verdict))
-        return await self._apply_customer_limits(by_bank, unpayable)
+        routed.sort(key=lambda payment: payment.row.number)
+        return await self._apply_customer_limits(routed, unpayable), unpayable
 
     async def _apply_customer_limits(
-        self,
-        by_bank: dict[int, list[RoutedPayment]],
-        unpayable: list[tuple[PaymentWithRow, Verdict]],
-    ) -> tuple[dict[int, list[RoutedPayment]], list[tuple[PaymentWithRow, Verdict]]]:
-        """Move the payments that a customer limit rejects, in order of arrival, to `unpayable`."""
-        routed = sorted(chain(*by_bank.values()), key=lambda payment: payment.row.number)
+        self, routed: Sequence[RoutedPayment], unpayable: list[tuple[PaymentWithRow, Verdict]]
+    ) -> list[RoutedPayment]:
+        """Add the payments that a customer limit rejects to `unpayable`, and return the others."""
         exponents = self._wallet.terms.exponents
         payments = [
             OutgoingPayment(
@@ -348,14 +336,13 @@ class PaymentProcessor:
         ]
         customers = self._ledger.customers
         rejections, unsaved = await customers.find_rejections(self._wallet.account, payments)
-        accepted: dict[int, list[RoutedPayment]] = defaultdict(list)
+        accepted = []
         for payment in routed:
             if (rejection := rejections.get(payment.row.key)) is None:
-                customer = unsaved.get(payment.row.key)
-                accepted[payment.route.bank].append(replace(payment, customer=customer))
+                accepted.append(replace(payment, customer=unsaved.get(payment.row.key)))
             else:
                 unpayable.append(((payment.row, payment.message), rejection))
-        return accepted, unpayable
+        return accepted
 
     async def _report_unpaid(
         self, stopped: Sequence[tuple[PaymentWithRow, Verdict]], lookup_ms: int, report: Report

@@ -19,10 +19,7 @@ from tallystick.services.iso.messages.payment_status import (
     pending_status,
 )
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals
-from tallystick.services.iso.payment.duplicate_check import (
-    DuplicateCheck,
-    status_for_outcome,
-)
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, status_for_outcome
 from tallystick.services.iso.payment.ledger_status import LedgerStatus
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Report, StatusesByMessage
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder

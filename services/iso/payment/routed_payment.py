@@ -5,13 +5,9 @@ from dataclasses import dataclass
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.books.database.store.approvals import (
-    StoredApproval,
-)
+from tallystick.services.books.database.store.approvals import StoredApproval
 from tallystick.services.books.database.store.customer_payments import CustomerPayment
-from tallystick.services.iso.payment.payment_routes import (
-    Route,
-)
+from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.store import interbank_store, message_store
 

@@ -4,7 +4,6 @@ The fraud service attests the result to the ledger, which stops a hit. The gatew
 whether it must wait before it reports a rejection or delivers a message.
 """
 
-import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final

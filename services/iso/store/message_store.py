@@ -104,8 +104,10 @@ def find_messages(connection: Connection, keys: Iterable[bytes]) -> dict[bytes, 
 
 
 def find_numbers(connection: Connection, keys: Sequence[bytes]) -> dict[bytes, int]:
-    """Return the row number of each of up to 30,000 keys that a message has, in one statement."""
-    return dict(connection.execute(_NUMBERS, {"keys": keys}).all()) if keys else {}
+    """Return the row number of each of up to 16,384 keys that a message has, in one statement."""
+    # Each length of the list is another large statement in the connection's cache.
+    padded = [*keys, *keys[:1] * (2 ** (len(keys) - 1).bit_length() - len(keys))]
+    return dict(connection.execute(_NUMBERS, {"keys": padded}).all()) if keys else {}
 
 
 def decrypt_intact_rows(
