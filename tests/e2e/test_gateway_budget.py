@@ -18,9 +18,11 @@ from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.node.api import ledger_reads
+from tallystick.server.http.credential_store import CredentialStore
 from tallystick.services.books.compliance.screening.lists import ListVersion, activate_list
 from tallystick.services.books.compliance.screening.requests import has_unscreened_requests
 from tallystick.services.iso import api, worker
+from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.payment import duplicate_check
 from tallystick.services.personal_data import vault
@@ -36,7 +38,7 @@ PER_BATCH = {
     "key reads": 6,
     "key statements": 8,
     "decryptions": 1,  # the directory's entry for the other bank
-    "thread jobs": 13,
+    "thread jobs": 12,
     "node requests": 2,  # the lookup of the ids, from one validator, and the submission
 }
 FOLDER_PER_BATCH = {"commits": 1, "statements": 1, "thread jobs": 3, "fsyncs": 3}
@@ -123,10 +125,12 @@ async def measure_batch(hub, post, folder: Path, texts: list[str]):
 
 @pytest.fixture(autouse=True)
 def _no_timers(monkeypatch):
-    """Keep the machine's speed from adding a poll or a read of keys."""
+    """Keep the machine's speed from adding a poll, a retry or a read of keys."""
     monkeypatch.setattr(worker, "POLL_INTERVAL_S", 3_600)
     monkeypatch.setattr(worker, "RECHECK_MS", 3_600_000)
     monkeypatch.setattr(worker, "UNREAD_MS_MAX", 3_600_000)
+    monkeypatch.setattr(handovers, "WAIT_PER_MESSAGE_S", 3_600)
+    monkeypatch.setattr(CredentialStore, "watch", lambda _: asyncio.sleep(3_600))
     monkeypatch.setattr(api, "FIRST_POLL_S", 3_600)
     monkeypatch.setattr(vault, "KEY_CACHE_S", 3_600)
 
