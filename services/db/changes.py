@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar
 
 from sqlalchemy import Connection, Engine
-from sqlalchemy.ext.asyncio import AsyncConnection
+from sqlalchemy.util.concurrency import await_only
 
 from tallystick.common.file_events import watch_path
 
@@ -75,19 +75,25 @@ def announce(connection: Connection, topic: Topic) -> None:
     connection.info.setdefault(CHANNEL, set()).add(topic)
 
 
-def run_and_collect_topics(
-    connection: Connection, work: Callable[[Connection], T]
-) -> tuple[T, set[Topic]]:
-    """Return the result of `work`, and the topics that it has announced."""
+def commit_and_publish(
+    connection: Connection,
+    work: Callable[[Connection], T],
+    publish: Callable[[Connection, set[Topic]], None],
+) -> T:
+    """Run `work` in a transaction, and then publish the topics that it has announced."""
     topics = connection.info[CHANNEL] = set[Topic]()
-    return work(connection), topics
+    with connection.begin():
+        result = work(connection)
+    if topics:
+        publish(connection, topics)
+    return result
 
 
-async def notify(connection: AsyncConnection, topics: Collection[Topic]) -> None:
+def notify(connection: Connection, topics: Collection[Topic]) -> None:
     """Publish topics on PostgreSQL. Within a transaction, NOTIFY would serialize all commits."""
-    driver: Any = (await connection.get_raw_connection()).driver_connection
+    driver: Any = connection.connection.driver_connection
     with suppress(Exception):  # the caller's transaction has committed
-        await driver.execute(f"NOTIFY {CHANNEL}, '{' '.join(map(str, topics))}'")
+        await_only(driver.execute(f"NOTIFY {CHANNEL}, '{' '.join(map(str, topics))}'"))
 
 
 def announce_writes(engine: Engine) -> None:
@@ -184,7 +190,7 @@ class FileSignal(ChangeSignal):
         self._listening = ExitStack()
         self._slots = b""
 
-    def publish(self, topics: Collection[Topic]) -> None:
+    def publish(self, _: Connection, topics: Collection[Topic]) -> None:
         """Notify all processes, including this one."""
         with suppress(OSError), self._open() as file:
             for topic in topics:

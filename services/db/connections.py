@@ -14,29 +14,28 @@ import math
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 import structlog
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection, Engine, text
 from sqlalchemy.ext.asyncio import AsyncEngine
+from sqlalchemy.util.concurrency import greenlet_spawn
 
 from tallystick.common.background_tasks import run_detached
-from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import OperationalError
 from tallystick.services.db import changes
 from tallystick.services.db.engines import create_postgres_engine, create_sqlite_engine
 from tallystick.services.db.errors import (
     RETRYABLE_READ_STATES,
-    UNREACHABLE,
-    UNSTORABLE_TEXT_STATES,
-    UNSUPPORTED_CHARACTER,
     WRITE_CONFLICT_STATES,
+    Unreachable,
     get_sqlstate,
     postgres_error_message,
     sqlite_error_message,
+    translate_errors,
 )
 from tallystick.services.db.network_filesystems import MOUNTS, detect_network_file_system
 from tallystick.services.db.postgres_hosts import PREFER_STANDBY
@@ -59,6 +58,8 @@ READER_CACHE_KB_MAX: Final = 2_000
 """A reader's page cache is an eighth of the writer's, up to this size. Every commit empties it."""
 CACHE_KB_PER_STATEMENT: Final = 512
 """Scales each connection's statement cache with the page cache. `CACHE_KB` gives 128 statements."""
+CACHED_STATEMENTS_MIN: Final = 32
+"""Enough for one batch's statements. One with a long list of keys takes about 100 kB."""
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size of the SQLite write-ahead log above which the writer waits for readers and truncates it."""
 LOG_WAIT_MS: Final = 1_000
@@ -86,10 +87,6 @@ WAIT_LOG_INTERVAL_S: Final = 30.0
 NOT_INITIALIZED: Final = (
     "the books database has not been initialized; run `tallystick books run` first"
 )
-
-
-class Unreachable(OperationalError):
-    """The database server is currently unreachable."""
 
 
 class Database(Protocol):
@@ -128,6 +125,10 @@ class Database(Protocol):
         """
         ...
 
+    async def write_lease(self, work: Callable[[Connection], T]) -> T:
+        """Like `write`, but never wait for a pooled connection that a request is using."""
+        ...
+
     def watch(self, *topics: changes.Topic) -> changes.Watch:
         """Subscribe to the changes that any process commits from now on; see `changes`."""
         ...
@@ -159,24 +160,6 @@ def open_database(url: str, replica: str = "", cache_kb: int = CACHE_KB) -> Data
 
 
 _POSTGRES: Final = ("postgresql://", "postgres://")
-
-
-@contextmanager
-def _translate_errors(describe_error: Callable[[BaseException], str | None]) -> Iterator[None]:
-    """Translate database failures into `OperationalError`, and unstorable text into `Refused`.
-
-    Programming errors propagate unchanged.
-    """
-    try:
-        yield
-    except Exception as error:
-        if get_sqlstate(error) in UNSTORABLE_TEXT_STATES:
-            raise Refused(RejectReason.BAD_FIELD, UNSUPPORTED_CHARACTER) from None
-        message = describe_error(error)
-        if message is None:
-            raise
-        error_type = Unreachable if message == UNREACHABLE else OperationalError
-        raise error_type(message) from None
 
 
 async def write_when_reachable(
@@ -228,13 +211,14 @@ class SqliteDatabase:
                 " `tallystick books restore` again"
             )
         self.path = path
+        self._wal_path = path.with_name(path.name + "-wal")
         self._file_exists = False
         """Whether the database file exists and is not empty."""
         self._log_bytes_max = log_bytes_max
         self._truncate_above_bytes = log_bytes_max
         reader_cache_kb = min(cache_kb // 8, READER_CACHE_KB_MAX)
         read_pragmas = "query_only=ON", f"cache_size=-{reader_cache_kb}"
-        statement_count = cache_kb // CACHE_KB_PER_STATEMENT
+        statement_count = max(CACHED_STATEMENTS_MIN, cache_kb // CACHE_KB_PER_STATEMENT)
         self._read_engine = create_sqlite_engine(
             path, "BEGIN", read_pragmas, BUSY_MS / 1000, statement_count
         )
@@ -247,6 +231,7 @@ class SqliteDatabase:
         )
         self._readers = ThreadPoolExecutor(READERS, "books-read")
         self._writer = ThreadPoolExecutor(1, "books-write")
+        self._idle: dict[Engine, list[Connection]] = {self._read_engine: [], self._write_engine: []}
         self._changes = changes.FileSignal(path)
         changes.announce_writes(self._write_engine)
 
@@ -261,7 +246,7 @@ class SqliteDatabase:
                 self._file_exists = self.path.exists() and self.path.stat().st_size > 0
                 if not self._file_exists:
                     raise OperationalError(NOT_INITIALIZED)
-            with _translate_errors(sqlite_error_message), self._read_engine.begin() as connection:
+            with self._borrow_connection(self._read_engine) as connection, connection.begin():
                 return work(connection, *args, **kwargs)
 
         return await asyncio.get_running_loop().run_in_executor(self._readers, run)
@@ -276,18 +261,30 @@ class SqliteDatabase:
     ) -> T:
         return await self._run_write("FULL", lambda connection: work(connection, *args, **kwargs))
 
+    async def write_lease(self, work: Callable[[Connection], T]) -> T:
+        return await self.write(work)
+
+    @contextmanager
+    def _borrow_connection(self, engine: Engine) -> Iterator[Connection]:
+        """Lend the most recently used connection, whose caches are warm. The engine's pool costs
+        as much as a small query, so it gets a connection back only after an error.
+        """
+        with translate_errors(sqlite_error_message), ExitStack() as on_error:
+            try:
+                connection = self._idle[engine].pop()
+            except IndexError:
+                connection = engine.connect()
+            on_error.callback(connection.close)
+            yield connection
+            on_error.pop_all()
+            self._idle[engine].append(connection)
+
     async def _run_write(self, synchronous: str, work: Callable[[Connection], T]) -> T:
         def run() -> T:
-            with (
-                _translate_errors(sqlite_error_message),
-                self._write_engine.connect() as connection,
-            ):
+            with self._borrow_connection(self._write_engine) as connection:
                 driver: Any = connection.connection.driver_connection
                 driver.execute(f"PRAGMA synchronous={synchronous}")
-                with connection.begin():
-                    result, topics = changes.run_and_collect_topics(connection, work)
-                if topics:
-                    self._changes.publish(topics)
+                result = changes.commit_and_publish(connection, work, self._changes.publish)
                 self._truncate_wal_if_large(driver)
             return result
 
@@ -299,8 +296,9 @@ class SqliteDatabase:
         SQLite resets the log only when no read is active, so the writer waits briefly for such a
         gap. If none occurs, the next attempt is made after the log has grown by the limit again.
         """
-        wal_path = self.path.with_name(self.path.name + "-wal")
-        wal_bytes = wal_path.stat().st_size if wal_path.exists() else 0
+        wal_bytes = 0
+        with suppress(FileNotFoundError):
+            wal_bytes = self._wal_path.stat().st_size
         if wal_bytes <= self._log_bytes_max:
             self._truncate_above_bytes = self._log_bytes_max
         if wal_bytes <= self._truncate_above_bytes:
@@ -312,7 +310,7 @@ class SqliteDatabase:
         if is_busy:
             _log.warning(
                 "a long-running query is preventing truncation of the write-ahead log",
-                file=str(wal_path),
+                file=str(self._wal_path),
                 megabytes=wal_bytes // 1_000_000,
             )
 
@@ -322,10 +320,7 @@ class SqliteDatabase:
         """
 
         def run() -> None:
-            with (
-                _translate_errors(sqlite_error_message),
-                self._write_engine.connect() as connection,
-            ):
+            with self._borrow_connection(self._write_engine) as connection:
                 driver: Any = connection.connection.driver_connection
                 if driver.execute("PRAGMA user_version").fetchone()[0] >= PURGED_USER_VERSION:
                     return
@@ -356,17 +351,19 @@ class SqliteDatabase:
         self._changes.close()
         for executor in (self._readers, self._writer):
             executor.shutdown()
-        self._read_engine.dispose()
-        self._write_engine.dispose()
+        for engine, connections in self._idle.items():
+            while connections:
+                connections.pop().close()
+            engine.dispose()
 
 
 class PostgresDatabase:
     """A PostgreSQL database with an optional read replica."""
 
     def __init__(self, primary: str, replica: str) -> None:
-        self._write_engine = _create_postgres_engine(
-            primary, "read-write", {"synchronous_commit": "off"}, "READ COMMITTED"
-        )
+        writer = primary, "read-write", {"synchronous_commit": "off"}, "READ COMMITTED"
+        self._write_engine = _create_postgres_engine(*writer)
+        self._lease_engine = _create_postgres_engine(*writer)
         create_read_engine = partial(
             _create_postgres_engine, settings={}, isolation="REPEATABLE READ", read_only=True
         )
@@ -388,7 +385,7 @@ class PostgresDatabase:
         def run(connection: Connection) -> T:
             return work(connection, *args, **kwargs)
 
-        with _translate_errors(postgres_error_message):
+        with translate_errors(postgres_error_message):
             prefer_primary = time.monotonic() - self._last_durable_write_s < READ_PRIMARY_S
             engines = reversed(self._read_engines) if prefer_primary else self._read_engines
             *preferred_engines, fallback_engine = engines
@@ -405,7 +402,7 @@ class PostgresDatabase:
     async def write(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        with _translate_errors(postgres_error_message):
+        with translate_errors(postgres_error_message):
             return await self._run_transaction(
                 self._write_engine, lambda connection: work(connection, *args, **kwargs)
             )
@@ -417,7 +414,7 @@ class PostgresDatabase:
             connection.execute(text("SET LOCAL synchronous_commit = on"))
             return work(connection, *args, **kwargs)
 
-        with _translate_errors(postgres_error_message):
+        with translate_errors(postgres_error_message):
             for attempts_left in reversed(range(WRITE_ATTEMPTS_MAX)):
                 try:
                     result = await self._run_transaction(self._write_engine, run_synchronously)
@@ -428,13 +425,17 @@ class PostgresDatabase:
         self._last_durable_write_s = time.monotonic()
         return result
 
+    async def write_lease(self, work: Callable[[Connection], T]) -> T:
+        with translate_errors(postgres_error_message):
+            return await self._run_transaction(self._lease_engine, work)
+
     async def purge_deleted_data(self) -> None:
         """Do nothing: PostgreSQL deletes a table's file when the table is dropped."""
 
     async def close(self) -> None:
         for driver in self._committing:
             driver.terminate()  # before the event loop's shutdown can cancel the commit
-        for engine in (self._write_engine, *self._read_engines):
+        for engine in (self._write_engine, self._lease_engine, *self._read_engines):
             await engine.dispose()
 
     async def _run_transaction(self, engine: AsyncEngine, work: Callable[[Connection], T]) -> T:
@@ -444,25 +445,22 @@ class PostgresDatabase:
         error would replace the cancellation, and a retry loop would continue. A commit is never
         cancelled: the server would stop waiting for its standby, and expose unreplicated rows.
         """
-        driver = None
+        driver: Any = None
 
-        async def run() -> T:
+        def run_until_commit(connection: Connection) -> T:
             nonlocal driver
-            async with engine.connect() as connection:
-                try:
-                    async with connection.begin():
-                        result, topics = await connection.run_sync(
-                            changes.run_and_collect_topics, work
-                        )
-                        driver = (await connection.get_raw_connection()).driver_connection
-                        self._committing.add(driver)
-                finally:
-                    self._committing.discard(driver)
-                if topics:
-                    await changes.notify(connection, topics)
+            result = work(connection)
+            self._committing.add(driver := connection.connection.driver_connection)
             return result
 
-        return await run_detached(run(), may_cancel=lambda: driver is None)
+        def run() -> T:
+            with engine.sync_engine.connect() as connection:
+                try:
+                    return changes.commit_and_publish(connection, run_until_commit, changes.notify)
+                finally:
+                    self._committing.discard(driver)
+
+        return await run_detached(greenlet_spawn(run), may_cancel=lambda: driver is None)
 
 
 def _create_postgres_engine(

@@ -4,15 +4,20 @@ no passwords or tracebacks.
 All other errors are treated as bugs and propagate unchanged.
 """
 
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any, Final
 
 from sqlalchemy.exc import TimeoutError as PoolTimeout
+
+from tallystick.network.wire.errors import OperationalError, Refused
+from tallystick.network.wire.reason_codes import RejectReason
 
 UNREACHABLE: Final = "the database server cannot be reached"
 
 PGBOUNCER_MESSAGE: Final = (
     "PgBouncer is using transaction pooling, which the books service does not support. "
-    "Connect directly to the database server; the service opens at most 13 connections. "
+    "Connect directly to the database server; the service opens at most 14 connections. "
     "Alternatively, configure PgBouncer with pool_mode=session for this database and "
     "ignore_startup_parameters=idle_in_transaction_session_timeout,synchronous_commit"
 )
@@ -63,6 +68,28 @@ RETRYABLE_READ_STATES: Final = ("08", "40001", "42P01", "42703", "57")
 """SQLSTATEs after which a read may succeed on another server: a lost connection, a cancelled query,
 or a replica that lacks a new table or column.
 """
+
+
+class Unreachable(OperationalError):
+    """The database server is currently unreachable."""
+
+
+@contextmanager
+def translate_errors(describe_error: Callable[[BaseException], str | None]) -> Iterator[None]:
+    """Translate database failures into `OperationalError`, and unstorable text into `Refused`.
+
+    Programming errors propagate unchanged.
+    """
+    try:
+        yield
+    except Exception as error:
+        if get_sqlstate(error) in UNSTORABLE_TEXT_STATES:
+            raise Refused(RejectReason.BAD_FIELD, UNSUPPORTED_CHARACTER) from None
+        message = describe_error(error)
+        if message is None:
+            raise
+        error_type = Unreachable if message == UNREACHABLE else OperationalError
+        raise error_type(message) from None
 
 
 def get_sqlstate(error: BaseException) -> str:

@@ -11,6 +11,7 @@ import math
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from secrets import token_hex
 from typing import Final, TypeVar
 
@@ -39,7 +40,7 @@ from tallystick.services.db.connections import Database
 T = TypeVar("T")
 
 POLL_S: Final = 0.5
-"""Interval at which a standby tries to take the lease, and a holder checks for its expiry."""
+"""Interval at which a standby tries to take the lease, and a holder checks an expired one."""
 GRACE_POLLS: Final = 2
 """Polls for which a holder may still renew an expired lease. A poll that a blocked event loop has
 delayed does not count, so that a busy holder keeps the job while no other instance has taken it.
@@ -111,6 +112,9 @@ class Lease:
         self._duration_s = duration_s
         self._holder = token_hex(16)
         self._is_ours = (LEASES.c.name == name) & (LEASES.c.holder == self._holder)
+        self._update = update(LEASES).where(self._is_ours)
+        ours = select(LEASES.c.name).where(self._is_ours)
+        self._fence = ours.with_for_update(read=True, key_share=True)
         self._is_first_attempt = True
         self._held_until_s = -math.inf
         self.is_failing = False
@@ -126,8 +130,7 @@ class Lease:
 
         The lock that this takes does not delay renewals or the holder's other transactions.
         """
-        query = select(LEASES.c.name).where(self._is_ours)
-        if connection.scalar(query.with_for_update(read=True, key_share=True)) is None:
+        if connection.scalar(self._fence) is None:
             raise LeaseLost(f"another instance has taken over the job `{self._name}`")
 
     async def run_while_held(self, work: Callable[[], Coroutine[object, object, T]]) -> T:
@@ -162,7 +165,9 @@ class Lease:
         if started_s < self._yields_until_s:
             impairment = max(impairment, self._impairment_as_holder)
         try:
-            duration_s = await self._database.write(self._claim, impairment)
+            duration_s = await self._database.write_lease(
+                partial(self._claim, impairment=impairment)
+            )
             self._held_until_s = started_s + duration_s if duration_s else -math.inf
             self._is_first_attempt = self.is_failing = False
         except OperationalError as error:
@@ -177,10 +182,10 @@ class Lease:
         if not self._is_first_attempt:
             with suppress(OperationalError, TimeoutError):
                 async with asyncio.timeout(self._duration_s):
-                    await self._database.write(self._expire)
+                    await self._database.write_lease(self._expire)
 
     def _expire(self, connection: Connection) -> None:
-        if connection.execute(update(LEASES).where(self._is_ours).values(expires_ms=0)).rowcount:
+        if connection.execute(self._update, {"expires_ms": 0}).rowcount:
             announce(connection, Topic.LEASE)
 
     def _claim(self, connection: Connection, impairment: int = 0) -> float:
@@ -190,7 +195,7 @@ class Lease:
             create_lease_table(connection)
         now_ms = read_clock_ms(connection)
         values = {"expires_ms": now_ms + int(self._duration_s * 1000), "impairment": impairment}
-        if not connection.execute(update(LEASES).where(self._is_ours).values(values)).rowcount:
+        if not connection.execute(self._update, values).rowcount:
             expired = select(LEASES.c.name).where(LEASES.c.name == self._name)
             if not (is_sqlite and self._is_first_attempt):
                 is_over = LEASES.c.expires_ms <= now_ms
@@ -208,9 +213,10 @@ class Lease:
         late_polls = 0
         try:
             while not task.done() and not renewer.done() and late_polls <= GRACE_POLLS:
-                overdue_s = time.monotonic() + 2 * POLL_S
+                wait_s = max(POLL_S, min(self._duration_s, self._held_until_s - time.monotonic()))
+                overdue_s = time.monotonic() + wait_s + POLL_S
                 await asyncio.wait(
-                    (task, renewer), timeout=POLL_S, return_when=asyncio.FIRST_COMPLETED
+                    (task, renewer), timeout=wait_s, return_when=asyncio.FIRST_COMPLETED
                 )
                 late_polls = 0 if self.is_held else late_polls + (time.monotonic() < overdue_s)
             if renewer.done():

@@ -35,7 +35,8 @@ from tallystick.services.books.database.store.migration_runner import (
 )
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.db.changes import Topic
-from tallystick.services.db.connections import Database, Unreachable, write_when_reachable
+from tallystick.services.db.connections import Database, write_when_reachable
+from tallystick.services.db.errors import Unreachable
 from tallystick.services.db.leases import Lease
 from tallystick.services.fraud.active_instance import Job, run_when_active
 from tallystick.services.fraud.attestations import ScoreAttester

@@ -4,7 +4,18 @@ checks.
 
 from dataclasses import dataclass
 
-from sqlalchemy import Column, Connection, Integer, String, Table, insert, inspect, select, update
+from sqlalchemy import (
+    Column,
+    Connection,
+    Integer,
+    String,
+    Table,
+    bindparam,
+    insert,
+    inspect,
+    select,
+    update,
+)
 
 from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
 
@@ -19,6 +30,7 @@ _PROGRESS_TABLE = Table(
     Column("agreed_height", Number),
 )
 """Has a single row, with number 1."""
+_UPDATE = update(_PROGRESS_TABLE).values(payments=_PROGRESS_TABLE.c.payments + bindparam("added"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,12 +68,8 @@ def record_progress(
     connection: Connection, node: str, node_height: int, now_ms: int, payments: int = 0
 ) -> None:
     """Record the follower's progress. `payments` is the number indexed since the last call."""
-    columns = _PROGRESS_TABLE.c
     values = {"node": node, "node_height": node_height, "answered_ms": now_ms}
-    result = connection.execute(
-        update(_PROGRESS_TABLE).values(**values, payments=columns.payments + payments)
-    )
-    if not result.rowcount:
+    if not connection.execute(_UPDATE, {**values, "added": payments}).rowcount:
         connection.execute(insert(_PROGRESS_TABLE).values(**values, number=1, payments=payments))
 
 

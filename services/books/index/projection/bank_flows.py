@@ -9,10 +9,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from sqlalchemy import Connection, and_, bindparam, insert, select, update
+from sqlalchemy import Connection, insert, select
 
 from tallystick.services.books.database.shard import Shard
 from tallystick.services.books.database.tables import Tables
+from tallystick.services.books.index.projection.bulk_insert import build_row_update
 
 QUARTER_MS: Final = 900_000
 NO_BANK: Final = -1
@@ -25,6 +26,7 @@ INTRADAY_MS: Final = 23 * 3_600_000
 for which the gateway and the SDK queue a payment by default are an expiry, not a deadline.
 """
 
+_KEY_COLUMNS: Final = ("quarter", "bank", "asset", "reason")
 _SUM_COLUMNS: Final = ("payments", "out_minor", "in_minor", "lowest_minor", "timed", "timed_minor")
 _PAYMENTS, _SENT, _RECEIVED, _LOWEST, _TIMED_PAYMENTS, _TIMED_AMOUNT = range(len(_SUM_COLUMNS))
 
@@ -86,22 +88,19 @@ def _write_flows(
 ) -> None:
     """Update the rows whose sums differ from the stored ones, and insert the new rows."""
     flows = tables.flows
-    key_columns = ("quarter", "bank", "asset", "reason")
     updated_rows = [
-        dict(zip((f"its_{name}" for name in key_columns), key, strict=True))
+        dict(zip((f"its_{name}" for name in _KEY_COLUMNS), key, strict=True))
         | dict(zip(_SUM_COLUMNS, row, strict=True))
         for key, row in sums.items()
         if key in stored_sums and row != stored_sums[key]
     ]
     new_rows = [
-        dict(zip((*key_columns, *_SUM_COLUMNS), (*key, *row), strict=True))
+        dict(zip((*_KEY_COLUMNS, *_SUM_COLUMNS), (*key, *row), strict=True))
         for key, row in sums.items()
         if key not in stored_sums
     ]
     if updated_rows:
-        condition = and_(*(flows.c[name] == bindparam(f"its_{name}") for name in key_columns))
-        values: dict[str, Any] = {name: bindparam(name) for name in _SUM_COLUMNS}
-        connection.execute(update(flows).where(condition).values(values), updated_rows)
+        connection.execute(build_row_update(flows, _KEY_COLUMNS), updated_rows)
     if new_rows:
         connection.execute(insert(flows), new_rows)
 

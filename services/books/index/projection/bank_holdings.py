@@ -4,11 +4,11 @@ A bank's position at any time is then one index lookup, however many customers i
 all banks equals the amount issued, less the amount redeemed.
 """
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import Connection, select
 
 from tallystick.services.books.database.tables import Tables
 from tallystick.services.books.index.projection.bank_flows import NetChanges
-from tallystick.services.books.index.projection.bulk_insert import insert_rows
+from tallystick.services.books.index.projection.bulk_insert import build_row_update, insert_rows
 
 Holdings = dict[tuple[int, int], tuple[int, int]]
 """Maps (bank, asset) to the last interval in which its total changed, and that total."""
@@ -61,11 +61,7 @@ def add_holdings(
             rows = updated_rows if quarter == previous_quarter else new_rows
             rows.append((bank, asset, quarter, balance_minor))
     insert_rows(connection, tables.holdings, new_rows)
-    holdings = tables.holdings
-    for bank, asset, quarter, balance_minor in updated_rows:
-        conditions = (
-            holdings.c.bank == bank,
-            holdings.c.asset == asset,
-            holdings.c.quarter == quarter,
-        )
-        connection.execute(update(holdings).where(*conditions).values(balance_minor=balance_minor))
+    if updated_rows:
+        names = "its_bank", "its_asset", "its_quarter", "balance_minor"
+        statement = build_row_update(tables.holdings, ("bank", "asset", "quarter"))
+        connection.execute(statement, [dict(zip(names, row, strict=True)) for row in updated_rows])

@@ -33,7 +33,7 @@ from tallystick.services.books.index.projection.announced_accounts import write_
 from tallystick.services.books.index.projection.bank_changes import write_bank_changes
 from tallystick.services.books.index.projection.bank_flows import add_flows
 from tallystick.services.books.index.projection.bank_holdings import add_holdings
-from tallystick.services.books.index.projection.bulk_insert import insert_rows
+from tallystick.services.books.index.projection.bulk_insert import build_row_update, insert_rows
 from tallystick.services.books.index.projection.calendars import write_calendars
 from tallystick.services.books.index.projection.control_warnings import write_control_warnings
 from tallystick.services.books.index.projection.controls import write_controls
@@ -107,11 +107,9 @@ class BlockWriter:
             cache.initialize(connection)
         with _gc_disabled():
             blocks = select_and_write_blocks(connection, cache, blocks)
-        connection.execute(
-            update(GENERATIONS)
-            .where(GENERATIONS.c.number == state.number)
-            .values(height=last_block.header.height, link=last_block.link)
-        )
+        head = {"height": last_block.header.height, "link": last_block.link}
+        advance = build_row_update(GENERATIONS, ("number",))
+        connection.execute(advance, {"its_number": state.number, **head})
         if any(block.outcomes for block in blocks):
             announce(connection, Topic.LEDGER)
         cache.block_hash = last_block.link

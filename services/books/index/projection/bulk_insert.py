@@ -1,11 +1,11 @@
-"""Bulk inserts, using multi-row INSERT statements for SQLite and binary COPY for PostgreSQL."""
+"""Bulk writes. Inserts use multi-row statements for SQLite and binary COPY for PostgreSQL."""
 
 from collections.abc import Sequence
 from functools import lru_cache
 from itertools import chain
 from typing import Any, Final
 
-from sqlalchemy import Connection, Table, insert
+from sqlalchemy import Connection, Table, Update, bindparam, insert, update
 
 Rows = Sequence[tuple[Any, ...]]
 """Rows whose values are in the order of the table's columns."""
@@ -31,6 +31,12 @@ def insert_rows(connection: Connection, table: Table, rows: Rows) -> None:
             table.name, records=rows, columns=table.c.keys()
         )
     )
+
+
+@lru_cache(maxsize=8)
+def build_row_update(table: Table, key_columns: tuple[str, ...]) -> Update:
+    """Return an UPDATE that takes the key as parameters `its_COLUMN`, and sets the others."""
+    return update(table).filter_by(**{name: bindparam(f"its_{name}") for name in key_columns})
 
 
 def _insert_sqlite_rows(connection: Connection, table: Table, rows: Rows) -> None:

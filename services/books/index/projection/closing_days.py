@@ -6,8 +6,10 @@ its own banks, so its day can end a few blocks earlier.
 """
 
 from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any
 
-from sqlalchemy import Connection, delete, func, select, update
+from sqlalchemy import Connection, Select, Table, delete, func, select, update
 
 from tallystick.network.proofs.business_calendar import find_shortened_dates
 from tallystick.services.books.database.cursor import last_block_position
@@ -25,7 +27,7 @@ def extend_closing_days(
     The payments in `removed` left their queues at the given heights, but must still have rows.
     """
     days = tables.queues.days.c
-    if connection.scalar(select(days.asset).limit(1)) is None:
+    if connection.scalar(_select_any_day(tables.queues.days)) is None:
         return
     before_ms = _read_block_time(connection, tables, heights[0] - 1)
     now_ms = _read_block_time(connection, tables, heights[-1])
@@ -52,6 +54,11 @@ def extend_closing_days(
                 # A date applies by the parent's time, which two blocks can share.
                 until_ms = max(parent_ms + 1, _read_block_time(connection, tables, last_height))
                 _extend_day(connection, tables.queues, asset, date, close_ms, until_ms)
+
+
+@lru_cache(maxsize=2)
+def _select_any_day(days: Table) -> Select[Any]:
+    return select(days.c.asset).limit(1)
 
 
 def _read_block_time(connection: Connection, tables: Tables, height: int) -> int:

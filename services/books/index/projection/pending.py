@@ -79,6 +79,8 @@ def load_start_times(
     connection: Connection, tables: Tables, digests: Sequence[bytes]
 ) -> dict[bytes, int]:
     """Return the block time at which each of these stored payments became pending."""
+    if not digests:
+        return {}
     waits, blocks = tables.waits.c, tables.blocks.c
     matches_block = blocks.height == waits.position.bitwise_rshift(literal_column(str(INDEX_BITS)))
     query = select(waits.digest, select(blocks.time_ms).where(matches_block).scalar_subquery())

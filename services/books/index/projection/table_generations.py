@@ -138,6 +138,10 @@ class GenerationState(NamedTuple):
     link: bytes
 
 
+_STATE: Final = select(*(GENERATIONS.c[name] for name in GenerationState._fields)).with_for_update()
+_CURRENT_STATE: Final = _STATE.filter_by(state="current")
+
+
 def read_generation_state(
     connection: Connection, number: int | None = None
 ) -> GenerationState | None:
@@ -147,9 +151,6 @@ def read_generation_state(
     `number` defaults to the current generation. In a write transaction, the row stays locked until
     the transaction ends.
     """
-    condition = (
-        GENERATIONS.c.state == "current" if number is None else GENERATIONS.c.number == number
-    )
-    query = select(*(GENERATIONS.c[name] for name in GenerationState._fields))
-    row = connection.execute(query.where(condition).with_for_update()).one_or_none()
+    query = _CURRENT_STATE if number is None else _STATE.filter_by(number=number)
+    row = connection.execute(query).one_or_none()
     return None if row is None else GenerationState(*row)

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
-from sqlalchemy import Connection, Integer, bindparam, column, func, select, values
+from sqlalchemy import Connection, Integer, column, func, select, values
 
 from tallystick.services.books.database.shard import Shard, load_shard
 from tallystick.services.books.database.tables import Tables
@@ -100,13 +100,13 @@ class WriterCache:
         """
         if len(self.accounts) > CACHED_MAX:
             self.accounts.clear()
-        table = self.tables.accounts
-        statement = select(table.c.account, table.c.number, table.c.participant).where(
-            table.c.account.in_(bindparam("wanted", expanding=True))
-        )
+        columns = self.tables.accounts.c
         missing_ids = [account_id for account_id in account_ids if account_id not in self.accounts]
         for batch in _iter_batches(missing_ids):
-            for account, number, participant in connection.execute(statement, {"wanted": batch}):
+            query = select(columns.account, columns.number, columns.participant)
+            for account, number, participant in connection.execute(
+                query.where(columns.account.in_(batch))
+            ):
                 self.accounts[account] = number, participant
 
     def load_asset_numbers(self, connection: Connection, asset_codes: Iterable[str]) -> None:
@@ -115,13 +115,11 @@ class WriterCache:
         """
         if len(self.codes) > CACHED_MAX:
             self.codes = dict(self.existing_assets)
-        table = self.tables.assets
-        statement = select(table.c.code, table.c.number).where(
-            table.c.code.in_(bindparam("wanted", expanding=True))
-        )
+        columns = self.tables.assets.c
         missing_codes = [code for code in asset_codes if code not in self.codes]
         for batch in _iter_batches(missing_codes):
-            for code, number in connection.execute(statement, {"wanted": batch}):
+            query = select(columns.code, columns.number).where(columns.code.in_(batch))
+            for code, number in connection.execute(query):
                 self.codes[code] = number
 
     def load_running_totals(self, connection: Connection, pairs: Iterable[tuple[int, int]]) -> None:

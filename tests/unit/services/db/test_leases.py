@@ -12,7 +12,8 @@ from sqlalchemy import text, update
 
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.services.db import leases, session_monitor
-from tallystick.services.db.connections import Unreachable, open_database
+from tallystick.services.db.connections import READERS, open_database
+from tallystick.services.db.errors import Unreachable
 from tallystick.services.db.leases import LEASES, Lease, LeaseLost
 from tests.books.postgres import server, url
 
@@ -120,8 +121,24 @@ async def test_work_stops_when_the_lease_cannot_be_renewed(postgres, monkeypatch
     lease, events = Lease(database, "job", 1), asyncio.Queue()
     async with running(lease, events):
         assert await events.get() == "started"
-        monkeypatch.setattr(database, "write", lambda *_: asyncio.Event().wait())
+        monkeypatch.setattr(database, "write_lease", lambda *_: asyncio.Event().wait())
         assert await events.get() == "cancelled"
+
+
+async def test_lease_is_renewed_while_requests_use_all_connections(postgres):
+    _, database = postgres
+    started = asyncio.Semaphore(0)
+
+    def occupy(connection):
+        started.release()
+        connection.execute(text("SELECT pg_sleep(600)"))
+
+    requests = [asyncio.create_task(database.write(occupy)) for _ in range(READERS)]
+    for _ in requests:
+        await started.acquire()
+    assert await Lease(database, "job", 600).try_acquire()
+    for request in requests:
+        await cancel_and_wait(request)
 
 
 async def test_busy_process_keeps_its_locks_and_frozen_process_loses_them(postgres):

@@ -5,7 +5,8 @@ import asyncio
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.delivery import inbound_delivery
-from tests.books.changes import wait_until_listening
+from tallystick.services.iso.payment.pending_watch import PendingWatch
+from tests.books.changes import check_loops_are_idle, wait_until_listening
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
 
@@ -95,3 +96,15 @@ async def test_delivery_does_not_scan_earlier_payments_or_messages(fake_ledger, 
         first_step, *steps = await birch.books.run_query(explain_query)
     assert "INDEX passed_messages_until" in first_step or "INDEX passed_messages_open" in first_step
     assert [step for step in steps if "SCAN" in step or "AUTOMATIC" in step] == []
+
+
+async def test_empty_blocks_and_lease_renewals_wake_no_loop(fake_ledger, tmp_path, monkeypatch):
+    async with open_gateways(tmp_path, fake_ledger, BIRCH) as (birch,):
+
+        async def index_empty_block():
+            fake_ledger.seal()
+            await birch.index()
+
+        watch = PendingWatch(birch.books, bytes(20), lambda: None, lambda: fake_ledger.now_ms)
+        loops = birch.delivery.run(), birch.lost_messages.run(), watch.run()
+        await check_loops_are_idle(birch.database, loops, 3, index_empty_block, monkeypatch)
