@@ -98,9 +98,10 @@ def verify(key48: bytes, message: bytes, signature96: bytes) -> bool:
     return core_aggregate_verify((key48,), (message,), signature96, SIGNATURE_DST)
 
 
+@lru_cache(maxsize=bounds.PARSED_KEYS_MAX)
 def verify_possession(key48: bytes, proof96: bytes) -> bool:
     """Verify a proof of possession: a domain-separated signature of the key itself (PopVerify,
-    3.3.3).
+    3.3.3). Cached, because services load the genesis document again every few seconds.
     """
     return core_aggregate_verify((key48,), (key48,), proof96, POSSESSION_DST)
 

@@ -6,10 +6,11 @@ that (`contracts.pause_control`), so the attester's key can lift no other hold.
 
 import math
 from collections.abc import Callable, Sequence
-from typing import Final
+from functools import lru_cache
+from typing import Any, Final
 
 from msgspec.structs import replace
-from sqlalchemy import select
+from sqlalchemy import Select, Table, exists, select
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import ATTESTER
@@ -109,6 +110,8 @@ class LateResults:
     def _list_held_payments(self, snapshot: ReadSnapshot) -> tuple[int, Sequence[bytes]]:
         """Return the attester's bank, and its held payments that the stream has recorded."""
         connection, waits = snapshot.connection, snapshot.tables.waits.c
+        if not connection.scalar(_select_has_pending(snapshot.tables.waits)):
+            return 0, []
         since = find_upgrade_position(connection, snapshot.tables, lambda row: row.guards_pending)
         bank = None if since is None else lookup_account_bank(snapshot, self._account)
         if bank is None or find_role_holder(snapshot, bank, ATTESTER) != self._account:
@@ -163,3 +166,8 @@ class LateResults:
             )
             for item in payments
         }
+
+
+@lru_cache(maxsize=2)
+def _select_has_pending(waits: Table) -> Select[Any]:
+    return select(exists().where(waits.c.ended.is_(None)))

@@ -6,10 +6,11 @@ it. The live service, a restarted one and a backtest therefore agree.
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from typing import Final
+from functools import lru_cache
+from typing import Any, Final
 
 from msgspec.structs import replace
-from sqlalchemy import select
+from sqlalchemy import Select, Table, bindparam, select
 
 from tallystick.network.party_details import ORGANIZATION, PERSON
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
@@ -44,8 +45,7 @@ class CustomerLookup:
         self._rows = load_customer_payments(snapshot.connection, ids)
         customer_accounts = {row.account for row in self._rows.values() if row.account}
         self._links = _load_links(snapshot, {*accounts, *customer_accounts})
-        roles = snapshot.tables.controls.bank_roles.c
-        query = select(roles.bank, roles.position, roles.holder).filter_by(role=SETTLEMENT_ACCOUNT)
+        query = _select_settlement_roles(snapshot.tables.controls.bank_roles)
         self._settlement_roles = defaultdict[int, list[tuple[int, bytes | None]]](list)
         for bank, position, holder in snapshot.connection.execute(query):
             self._settlement_roles[bank].append((position, holder))
@@ -128,15 +128,23 @@ def _load_links(
     snapshot: ReadSnapshot, accounts: Collection[bytes]
 ) -> dict[bytes, list[tuple[int, bytes]]]:
     """Return, for each linked account, the position and account of all its customer's links."""
-    table = snapshot.tables.controls.customers
-    own, other = table.c, table.alias("other").c
-    query = select(own.account, other.position, other.account).where(
-        other.bank == own.bank, other.customer == own.customer
-    )
+    query = _select_links(snapshot.tables.controls.customers)
     links = defaultdict(list)
     for batch in batched(accounts):
-        for account, position, linked in snapshot.connection.execute(
-            query.where(own.account.in_(batch)).order_by(other.position, other.account)
-        ):
+        for account, position, linked in snapshot.connection.execute(query, {"ids": batch}):
             links[account].append((position, linked))
     return links
+
+
+@lru_cache(maxsize=2)
+def _select_links(customers: Table) -> Select[*tuple[Any, ...]]:
+    own, other = customers.c, customers.alias("other").c
+    query = select(own.account, other.position, other.account)
+    query = query.where(own.account.in_(bindparam("ids", expanding=True)))
+    query = query.where(other.bank == own.bank, other.customer == own.customer)
+    return query.order_by(other.position, other.account)
+
+
+@lru_cache(maxsize=2)
+def _select_settlement_roles(roles: Table) -> Select[*tuple[Any, ...]]:
+    return select(roles.c.bank, roles.c.position, roles.c.holder).filter_by(role=SETTLEMENT_ACCOUNT)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, Select, func, select
+from sqlalchemy import ColumnElement, Select, bindparam, func, select
 
 from tallystick.network.proofs.governance_records import Limit
 from tallystick.network.proofs.outcome_checks import UNAUTHORISED
@@ -19,6 +19,7 @@ from tallystick.services.books.database.cursor import INDEX_BITS, last_block_pos
 from tallystick.services.books.database.markers import marker_condition
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard_access import is_foreign_bank
+from tallystick.services.books.database.tables import Tables
 from tallystick.services.books.database.unknown_entries import known_row_condition
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries.active_limits import make_limits_lookup
@@ -82,14 +83,13 @@ def fetch_payments_after(
     """
     columns = snapshot.tables.payments.c
     last_position = last_block_position(snapshot.as_of.height)
-    query = _select_payments(snapshot, position, last_position)
-    rows = list(snapshot.connection.execute(query.limit(payments_max)))
+    query = _select_payments(snapshot.tables)
+    limits = {"after": position, "until": last_position, "count": payments_max}
+    rows = list(snapshot.connection.execute(query, limits))
     if len(rows) == payments_max:
         # Do not split the legs of the last transaction between two batches.
-        remaining_legs = query.where(
-            columns.position == rows[-1].position, columns.leg > rows[-1].leg
-        )
-        rows += snapshot.connection.execute(remaining_legs)
+        remaining = query.where(columns.position == rows[-1].position, columns.leg > rows[-1].leg)
+        rows += snapshot.connection.execute(remaining.limit(None), limits)
     get_caps = _make_payment_limit_lookup(make_limits_lookup(snapshot))
     payments, ids = [], []
     for row in rows:
@@ -145,15 +145,11 @@ def _add_parties(
     ]
 
 
-def _select_payments(
-    snapshot: ReadSnapshot, position: int, last_position: int
-) -> Select[*tuple[Any, ...]]:
-    """Build the query for the legs after `position` and up to `last_position`, in ledger order."""
-    payments = snapshot.tables.payments
-    blocks = snapshot.tables.blocks
-    payer = snapshot.tables.accounts.alias("payers")
-    payee = snapshot.tables.accounts.alias("payees")
-    assets = snapshot.tables.assets
+@lru_cache(maxsize=2)
+def _select_payments(tables: Tables) -> Select[*tuple[Any, ...]]:
+    """Build the query for `count` legs between the positions `after` and `until`, in order."""
+    payments, blocks, assets = tables.payments, tables.blocks, tables.assets
+    payer, payee = tables.accounts.alias("payers"), tables.accounts.alias("payees")
     columns = payments.c
     return (
         select(
@@ -165,11 +161,11 @@ def _select_payments(
             columns.amount_minor,
             columns.status,
             columns.cause,
-            func.coalesce(_tier_at_payment(snapshot, payer.c.number, payer.c.tier), UNSPECIFIED),
+            func.coalesce(_tier_at_payment(tables, payer.c.number, payer.c.tier), UNSPECIFIED),
             payer.c.participant,
             columns.digest_end,
             func.coalesce(payee.c.participant, UNSPECIFIED),
-            func.coalesce(_tier_at_payment(snapshot, payee.c.number, payee.c.tier), UNSPECIFIED),
+            func.coalesce(_tier_at_payment(tables, payee.c.number, payee.c.tier), UNSPECIFIED),
             columns.leg,
             columns.id,
         )
@@ -178,8 +174,8 @@ def _select_payments(
         .join(payee, payee.c.number == columns.payee)
         .join(assets, assets.c.number == columns.asset)
         .where(
-            columns.position > position,
-            columns.position <= last_position,
+            columns.position > bindparam("after"),
+            columns.position <= bindparam("until"),
             columns.kind.not_in(_NOT_BY_PAYER),
             known_row_condition(payments),
             ~marker_condition(payments),
@@ -188,6 +184,7 @@ def _select_payments(
             assets.c.exponent.is_not(None),
         )
         .order_by(columns.position, columns.leg)
+        .limit(bindparam("count"))
     )
 
 
@@ -248,19 +245,19 @@ def fetch_payers(snapshot: ReadSnapshot, account_ids: Collection[bytes]) -> dict
 
 
 def _tier_at_payment(
-    snapshot: ReadSnapshot, account: ColumnElement[int], tier: ColumnElement[int]
+    tables: Tables, account: ColumnElement[int], tier: ColumnElement[int]
 ) -> ColumnElement[int]:
     """Return a SQL expression for the limit tier that an account had at the time of the payment.
 
     That is the tier before the first later change, or the current tier if it has not changed since.
     """
-    tiers = snapshot.tables.tiers.c
+    tiers = tables.tiers.c
     previous_tier = (
         select(tiers.before)
-        .where(tiers.account == account, tiers.position > snapshot.tables.payments.c.position)
+        .where(tiers.account == account, tiers.position > tables.payments.c.position)
         .order_by(tiers.position)
         .limit(1)
-        .correlate(snapshot.tables.payments, account.table)
+        .correlate(tables.payments, account.table)
         .scalar_subquery()
     )
     return func.coalesce(previous_tier, tier)

@@ -18,6 +18,7 @@ from tallystick.services.books.compliance.screening.hits import (
     list_uncleared_hits,
 )
 from tallystick.services.books.compliance.screening.requests import (
+    ScreeningRequest,
     inbound_message_key,
     load_requests,
     outgoing_request_key,
@@ -84,14 +85,16 @@ def read_payment_parties(
     payments: Sequence[PaymentToScreen],
     holders: AccountHolders | None = None,
     reuse: EntryReuse | None = None,
+    requests: Sequence[ScreeningRequest] = (),
 ) -> list[list[ScreenedParty]]:
-    """Return every party that the bank associates with each of its payments."""
+    """Return every party that the bank associates with each of its payments. Their `requests` are
+    loaded unless the caller has them.
+    """
     holders = holders or AccountHolders(snapshot)
     connection = snapshot.connection
     keys = [payment.request_key for payment in payments]
-    request_parties = {
-        request.key: request.parties for request in load_requests(connection, vault, keys)
-    }
+    requests = requests or load_requests(connection, vault, keys)
+    request_parties = {request.key: request.parties for request in requests}
     accounts = {
         account for payment in payments for account in (payment.payer, *payment.counterparties)
     }

@@ -7,15 +7,17 @@ the result from the request (`compliance.screening.tables.REQUESTS`).
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from typing import Final, NamedTuple
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
 
-from sqlalchemy import Connection, exists, select, update
+from sqlalchemy import Connection, Select, Table, bindparam, exists, select, update
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.compliance.screening import requests as screening_requests
 from tallystick.services.books.compliance.screening.hits import (
     BlockedPayment,
     Hit,
+    ScreenedParty,
     find_uncleared_hit_ids,
     holds_back_hits,
     list_uncleared_hits,
@@ -49,6 +51,14 @@ _IS_INBOUND: Final = REQUESTS.c.commitment.is_not(None)
 _AWAITS_MONEY: Final = REQUESTS.c.is_clear.is_(False) & REQUESTS.c.position.is_(None)
 _IS_UNSCREENED: Final = REQUESTS.c.is_screened.is_(False) & _IS_INBOUND
 _HAS_WORK: Final = select(exists().where(_IS_UNSCREENED) | exists().where(_AWAITS_MONEY))
+_PAGE_KEYS: Final = select(REQUESTS.c.key).filter_by(bank=bindparam("owner")).limit(PAGE_SIZE)
+_UNSCREENED_KEYS: Final = _PAGE_KEYS.where(_IS_UNSCREENED)
+_HAS_KEY: Final = REQUESTS.c.key.in_(bindparam("keys", expanding=True))
+_LOCK_KEYS: Final = select(REQUESTS.c.key).where(_HAS_KEY).with_for_update()
+# The gateway may have stored another message under the same key in the meantime.
+_STORE_RESULT: Final = update(REQUESTS).where(
+    _HAS_KEY, REQUESTS.c.commitment.in_(bindparam("commitments", expanding=True))
+)
 
 
 class _Credit(NamedTuple):
@@ -81,41 +91,42 @@ class IncomingScreening:
         return any([await self._screen_page(*item) for item in lists_by_bank.items()])
 
     async def _screen_page(self, bank: int, lists: LoadedLists) -> bool:
-        requests = await self._books.run_query(self._read_due_requests, bank)
+        requests, hit_ids, parties = await self._books.run_query(self._read_page, bank)
         if not requests:
             return False
-        payments = [_describe_payment(request) for request in requests]
-        vault, database = self._screener.vault, self._books.database
-        hit_ids = await database.read(_find_account_hit_ids, requests)
-        parties = await self._books.run_query(read_payment_parties, vault, bank, payments)
+        parties = list(map(lists.expand_free_text_parties, parties))
+        await lists.prefetch_matches(*(party for group in parties for party in group))
         findings: dict[bytes, list[Finding]] = defaultdict(list)
         for request, request_parties in zip(requests, parties, strict=True):
-            expanded = lists.expand_free_text_parties(request_parties)
-            await lists.prefetch_matches(*expanded)
-            for party in expanded:
+            for party in request_parties:
                 if matches := lists.find_matches(party):
                     findings[request.key].append(Finding(bank, party, matches, request.account))
-        matched = [request for request in requests if request.key in findings]
-        credits_by_key = await self._books.run_query(_find_credits, matched, self._clock_ms())
-        write = database.write_durably if findings else database.write
+        credits_by_key: dict[bytes, _Credit] = {}
+        if matched := [request for request in requests if request.key in findings]:
+            credits_by_key = await self._books.run_query(_find_credits, matched, self._clock_ms())
+        write = self._books.database.write_durably if findings else self._books.database.write
         await write(self._store_results, lists.digest, requests, hit_ids, findings, credits_by_key)
         return len(requests) >= PAGE_SIZE
 
-    def _read_due_requests(self, snapshot: ReadSnapshot, bank: int) -> list[ScreeningRequest]:
-        """Return the requests that are unscreened, or that match and whose money has arrived."""
-        payments = snapshot.tables.payments.c
-        has_settled = exists().where(
-            payments.request == REQUESTS.c.commitment, payments.status == int(Status.SETTLED)
-        )
-        keys = select(REQUESTS.c.key).filter_by(bank=bank).limit(PAGE_SIZE)
-        connection, vault = snapshot.connection, self._screener.vault
-        matched = screening_requests.load_requests(
-            connection, vault, connection.scalars(keys.where(_AWAITS_MONEY, has_settled)).all()
-        )
-        # Another payment can carry the same commitment.
-        settled_keys = _find_credits(snapshot, matched, 0).keys()
-        due_keys = {*settled_keys, *connection.scalars(keys.where(_IS_UNSCREENED))}
-        return screening_requests.load_requests(connection, vault, due_keys)
+    def _read_page(
+        self, snapshot: ReadSnapshot, bank: int
+    ) -> tuple[list[ScreeningRequest], set[bytes], list[list[ScreenedParty]]]:
+        """Return the requests that are unscreened, or that match and whose money has arrived, with
+        the hits on their accounts and their parties.
+        """
+        connection, vault, owner = snapshot.connection, self._screener.vault, {"owner": bank}
+        keys = set(connection.scalars(_UNSCREENED_KEYS, owner))
+        if paid_keys := connection.scalars(
+            _select_paid_keys(snapshot.tables.payments), owner
+        ).all():
+            matched = screening_requests.load_requests(connection, vault, paid_keys)
+            keys.update(_find_credits(snapshot, matched, 0))  # others can have the same commitment
+        if not (requests := screening_requests.load_requests(connection, vault, keys)):
+            return [], set(), []
+        hit_ids = _find_account_hit_ids(connection, requests)
+        payments = list(map(_describe_payment, requests))
+        parties = read_payment_parties(snapshot, vault, bank, payments, requests=requests)
+        return requests, hit_ids, parties
 
     def _store_results(
         self,
@@ -134,8 +145,8 @@ class IncomingScreening:
         screening_requests.delete_requests(connection, unreadable_keys)
         if credits_by_key:  # which orders a new hit and the release of its payment
             lock_access_log_head(connection, requests[0].bank)
-        query = select(REQUESTS.c.key).where(REQUESTS.c.key.in_([item.key for item in requests]))
-        undelivered_keys = set(connection.scalars(query.with_for_update()))
+        keys = [request.key for request in requests]
+        undelivered_keys = set(connection.scalars(_LOCK_KEYS, {"keys": keys}))
         if _find_account_hit_ids(connection, requests) - hit_ids:
             return
         for key, credit in credits_by_key.items():
@@ -155,14 +166,9 @@ class IncomingScreening:
                 is_clear = request.key not in findings or request.key in credits_by_key
             requests_by_result[is_clear].append(request)
         for is_clear, group in requests_by_result.items():
-            # The gateway may have stored another message under the same key in the meantime.
-            statement = update(REQUESTS).where(
-                REQUESTS.c.key.in_([request.key for request in group]),
-                REQUESTS.c.commitment.in_([request.commitment for request in group]),
-            )
-            connection.execute(
-                statement.values(is_screened=True, lists=lists_digest, is_clear=is_clear)
-            )
+            result = {"is_screened": True, "lists": lists_digest, "is_clear": is_clear}
+            keys, commitments = [item.key for item in group], [item.commitment for item in group]
+            connection.execute(_STORE_RESULT, result | {"keys": keys, "commitments": commitments})
 
 
 async def screen_credited_accounts(screener: Screener, payments: Sequence[ObservedPayment]) -> None:
@@ -181,6 +187,13 @@ async def screen_credited_accounts(screener: Screener, payments: Sequence[Observ
         if findings:
             now_ms = max(payment.time_ms for payment in credits_by_bank[bank])
             await books.database.write_durably(record_findings, screener.vault, findings, now_ms)
+
+
+@lru_cache(maxsize=2)
+def _select_paid_keys(payments: Table) -> Select[Any]:
+    is_settled = payments.c.status == int(Status.SETTLED)
+    has_settled = exists().where(payments.c.request == REQUESTS.c.commitment, is_settled)
+    return _PAGE_KEYS.where(_AWAITS_MONEY, has_settled)
 
 
 def _find_account_hit_ids(
