@@ -6,6 +6,7 @@ account with a service's role. Any of a bank's applications could otherwise take
 the queue and leave them unscreened.
 """
 
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -30,6 +31,7 @@ BATCH_MAX: Final = 500
 
 
 _decode_exchange = msgspec.msgpack.Decoder(Exchange).decode
+_verify_proof = lru_cache(maxsize=256)(verify_spend_signature)  # one proof lasts for minutes
 
 ROUTES: Final = RouteTable()
 
@@ -102,8 +104,7 @@ def _authenticate_service(
     account = dependencies.node.reader.account(proof.account)
     digest = dependencies.network.digest(proof)
     if account is None or not any(
-        witness.key in account.keys
-        and verify_spend_signature(witness.key, digest, witness.signature)
+        witness.key in account.keys and _verify_proof(witness.key, digest, witness.signature)
         for witness in proof.witnesses[:1]
     ):
         detail = f"The service's key is not a key of the account {proof.account.hex()}."

@@ -21,7 +21,7 @@ from tallystick.node.storage.folder_lock import FolderNotWritable, is_folder_loc
 
 Action = Literal["reload", "rekey"]
 
-POLL_INTERVAL_S: Final = 0.25
+POLL_INTERVAL_S: Final = 0.5
 RESPONSE_TIMEOUT_S: Final = 60.0
 """Enough for a node that is still starting, or for a slow HSM."""
 

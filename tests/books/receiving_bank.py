@@ -133,7 +133,10 @@ class ReceivingBank:
 
     def screen(self) -> None:
         self.harness.index_new_blocks()
-        while self.run(self.bank.screening.background.screen_requests()):
+        background = self.bank.screening.background
+        while self.run(background.incoming.screen_messages()) | self.run(
+            background.screen_requests()
+        ):
             pass
 
     def deliver(self) -> None:

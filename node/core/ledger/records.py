@@ -49,7 +49,8 @@ them for records that do not exist.
 """
 
 _FILTERED_PREFIXES: Final = CONTROLS, PENDING, AWAITED_RESULT
-_COUNTED_PREFIXES: Final = CONTROLS, CUSTOMER, SIGNING_LIMITS_KEY
+_COUNTED_PREFIXES: Final = CONTROLS, CUSTOMER, SIGNING_LIMITS_KEY, BLOCKABLE
+"""Key prefixes of records that payments rewrite, of which the most recent are cached."""
 _PER_ITEM: Final = (
     WAITING,
     ATTESTED,
@@ -60,7 +61,6 @@ _PER_ITEM: Final = (
     DEAL,
     FORMER_KEYS,
     AWAITED_RESULT,
-    BLOCKABLE,
     CLAIMED_KEY,
     HOLD_TERMS,
     KEY_ORIGIN,

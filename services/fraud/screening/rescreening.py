@@ -35,7 +35,9 @@ PAGE_SIZE: Final = 50
 """Number of directory entries that are screened in one step."""
 REQUEST_PAGE_SIZE: Final = 250
 """Number of requests that are screened in one step."""
-REQUEST_INTERVAL_S: Final = 0.05
+MESSAGE_INTERVAL_S: Final = 0.05
+REQUEST_INTERVAL_S: Final = 0.25
+"""Longer, because a small batch of outgoing payments is screened when a node asks."""
 DIRECTORY_INTERVAL_S: Final = 1.0
 RETRY_DELAY_S: Final = 5.0
 RESCREEN_MS: Final = 24 * 3_600_000
@@ -70,10 +72,11 @@ class BackgroundScreening:
         self._screener, self._clock_ms = screener, clock_ms
         self._books, self._vault = screener.books, screener.vault
         self._scans: dict[int, _DirectoryScan] = {}
-        self._incoming = IncomingScreening(screener, clock_ms)
+        self.incoming = IncomingScreening(screener, clock_ms)
         self._known_lists: dict[int, LoadedLists] = {}
         watch = self._books.database.watch
-        self._request_changes = watch(Topic.REQUESTS, Topic.LEDGER, Topic.RECORDS)
+        self._message_changes = watch(Topic.REQUESTS, Topic.LEDGER, Topic.RECORDS)
+        self._request_changes = watch(Topic.REQUESTS, Topic.RECORDS)
         self._directory_changes = watch(Topic.RECORDS)
 
     async def run(self) -> None:
@@ -81,10 +84,12 @@ class BackgroundScreening:
         seen the payments of an outage, because this deletes their requests.
         """
         self._screener.activation.take_over()
+        messages = self.incoming.screen_messages, self._message_changes, MESSAGE_INTERVAL_S
         requests = self.screen_requests, self._request_changes, REQUEST_INTERVAL_S
         directories = self.screen_directories, self._directory_changes, DIRECTORY_INTERVAL_S
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._run_repeatedly("screening messages", *requests))
+            tasks.create_task(self._run_repeatedly("screening messages", *messages))
+            tasks.create_task(self._run_repeatedly("screening requests", *requests))
             tasks.create_task(self._run_repeatedly("rescreening", *directories))
 
     async def follow_lists(self) -> None:
@@ -99,7 +104,6 @@ class BackgroundScreening:
         lists = dict(self._screener.lists)
         if not lists:
             return False
-        has_more_incoming = await self._incoming.screen_messages()
         database = self._books.database
 
         def read_pending_requests(
@@ -140,7 +144,7 @@ class BackgroundScreening:
             await database.write_durably(write_findings)
         elif requests:
             await database.write(write_findings)
-        return has_more_incoming or len(requests) == REQUEST_PAGE_SIZE
+        return len(requests) == REQUEST_PAGE_SIZE
 
     async def screen_directories(self) -> bool:
         """Screen one page of each bank's directory, and return whether more are waiting."""
@@ -231,8 +235,8 @@ class BackgroundScreening:
         await self._screener.reload_lists()
         if self._screener.lists != self._known_lists:
             self._known_lists = dict(self._screener.lists)
-            self._request_changes.wake()
-            self._directory_changes.wake()
+            for changes in (self._message_changes, self._request_changes, self._directory_changes):
+                changes.wake()
         await self._screener.flush_findings()
         return False
 

@@ -265,7 +265,7 @@ def test_hit_on_the_credited_account_holds_back_a_message_that_was_clear(
     if is_racing:
         with monkeypatch.context() as patch:
             patch.setattr(
-                background._incoming, "_store_results", lambda _, *args: store_results.append(args)
+                background.incoming, "_store_results", lambda _, *args: store_results.append(args)
             )
             gateway.screen()
         assert len(store_results) == 1
@@ -276,7 +276,7 @@ def test_hit_on_the_credited_account_holds_back_a_message_that_was_clear(
         pass
     assert gateway.bank.find_hit(name)
     for arguments in store_results:
-        gateway.run(gateway.database.write(background._incoming._store_results, *arguments))
+        gateway.run(gateway.database.write(background.incoming._store_results, *arguments))
     gateway.scenario.seal("received", incoming.raw)
     gateway.deliver()
     gateway.work()

@@ -72,7 +72,12 @@ class ScreeningBank:
 
     async def run_until_idle(self) -> None:
         """Run background screening until nothing is waiting."""
-        while await self.background.screen_directories() | await self.background.screen_requests():
+        background = self.background
+        while (
+            await background.screen_directories()
+            | await background.incoming.screen_messages()
+            | await background.screen_requests()
+        ):
             pass
 
     async def is_hit(
