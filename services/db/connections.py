@@ -76,14 +76,10 @@ READ_PRIMARY_S: Final = 1.0
 """How long reads go to the primary after a user's write, which a replica may not have yet."""
 CONNECTION_AGE_S_MAX: Final = 30
 """Maximum age of a connection, so that readers move off a replica that has been promoted."""
-
-
 RETRY_S: Final = 1.0
 """Interval between connection attempts while the database is down at startup."""
 WAIT_LOG_INTERVAL_S: Final = 30.0
 """Interval between log messages while waiting for the database."""
-
-
 NOT_INITIALIZED: Final = (
     "the books database has not been initialized; run `tallystick books run` first"
 )
@@ -98,9 +94,7 @@ class Database(Protocol):
     async def read(
         self, work: Callable[Concatenate[Connection, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Run `work(connection, …)` in a read-only snapshot. It may run twice if a replica
-        fails.
-        """
+        """Run `work(connection, …)` in a read-only snapshot, and again if a replica fails."""
         ...
 
     async def write(
