@@ -159,7 +159,12 @@ class PeerIntake:
             admissible_bodies = [body for body in timely_bodies if self._can_admit(body)]
         new_bodies = self.batches.filter_orderable(admissible_bodies)
         if origin.attestations is not None:
-            self._add_attached(origin.sender, new_bodies, origin.attestations, step)
+            if arrivals := [
+                PendingTransaction(body, BANK_NOT_LOOKED_UP, origin.sender, b"")
+                for body in new_bodies
+                if type(body.transaction) in self.batches.pool.supported_types
+            ]:
+                self.batches.add_attached(arrivals, origin.attestations, step)
         elif new_bodies:
             digest = batch_digest([body.body_id for body in new_bodies])
             rows = step.pairs if origin.needs_ack else step.later
@@ -178,21 +183,6 @@ class PeerIntake:
             held_ids = known_ids.union([body.body_id for body in admissible_bodies])
             if held_ids.issuperset(origin.forwarded_ids):
                 self._send_acknowledgement(origin.sender, origin.forwarded_ids, step)
-
-    def _add_attached(
-        self,
-        sender: NodeId,
-        bodies: list[CheckedBody],
-        attestations: Mapping[BodyId, BodyId],
-        step: Step,
-    ) -> None:
-        arrivals = [
-            PendingTransaction(body, BANK_NOT_LOOKED_UP, sender, b"")
-            for body in bodies
-            if type(body.transaction) in self.batches.pool.supported_types
-        ]
-        if arrivals:
-            self.batches.add_attached(arrivals, attestations, step)
 
     def _can_admit(self, body: CheckedBody) -> bool:
         """Return whether a transaction of this type may enter the mempool.
