@@ -254,6 +254,10 @@ class PostgresKeyDatabase:
         self._engine = create_postgres_engine(
             url, "read-write", server_settings, CONNECTIONS, BUSY_TIMEOUT_S
         )
+        self._busy: set[Any] = set()
+        """The asyncpg connections in use. They are closed instead of cancelled, because a cancelled
+        commit would stop waiting for the standby, and expose a key that is not replicated.
+        """
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(
             target=self._loop.run_forever, name="people-keys", daemon=True
@@ -332,8 +336,12 @@ class PostgresKeyDatabase:
         async def run() -> T:
             async with self._engine.connect() as connection:
                 await connection.execution_options(isolation_level=isolation)
-                async with connection.begin():
-                    return await connection.run_sync(work)
+                self._busy.add(driver := (await connection.get_raw_connection()).driver_connection)
+                try:
+                    async with connection.begin():
+                        return await connection.run_sync(work)
+                finally:
+                    self._busy.discard(driver)
 
         with _translate_errors(postgres_error_message, self.where, self._label):
             with self._closing_lock:
@@ -341,13 +349,15 @@ class PostgresKeyDatabase:
                     raise OperationalError(f"{self._label} has been closed")
                 future = asyncio.run_coroutine_threadsafe(run(), self._loop)
             if in_greenlet():  # called in another database's transaction; do not block its loop
-                return await_only(asyncio.wrap_future(future))
+                return await_only(asyncio.shield(asyncio.wrap_future(future)))
             return future.result()
 
     def close(self) -> None:
         """Cancel the running transactions, whose threads would otherwise wait forever."""
 
         async def shut_down() -> None:
+            for driver in self._busy:
+                driver.terminate()
             for task in (tasks := asyncio.all_tasks() - {asyncio.current_task()}):
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)

@@ -2,6 +2,10 @@
 
 import asyncio
 import sqlite3
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,6 +21,7 @@ from tallystick.services.db.connections import (
     write_when_reachable,
 )
 from tallystick.services.db.network_filesystems import detect_network_file_system
+from tallystick.services.personal_data.key_database import PostgresKeyDatabase
 from tests.books.postgres import Server
 
 
@@ -74,33 +79,62 @@ async def test_only_durable_writes_use_synchronous_commit(url: str) -> None:
     await database.close()
 
 
+@contextmanager
+def without_standby(server: Server) -> Iterator[None]:
+    server.sql("alter system set synchronous_standby_names = 'away'")
+    server.sql("select pg_reload_conf()")
+    while server.sql("show synchronous_standby_names") != "away":
+        time.sleep(0.01)
+    server.sql("checkpoint")  # commits wait only after the checkpointer has also read the setting
+    try:
+        yield
+    finally:
+        server.sql("alter system reset synchronous_standby_names")
+        server.sql("select pg_reload_conf()")
+
+
+async def wait_for_waiting_commits(database: Database, count: int) -> None:
+    query = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'"
+    async with asyncio.timeout(60):
+        while await database.read(run_sql, query) != [(count,)]:
+            await asyncio.sleep(0.01)
+
+
+async def test_cancelled_key_write_stays_hidden_until_replicated(server: Server) -> None:
+    url = server.create_database()
+    database, keys = open_database(url), PostgresKeyDatabase(url)
+    await database.write(run_sql, "create table notes (words text)")
+    keys.create_tables()
+    insert = partial(run_sql, statement="insert into notes values ('key')")
+    with without_standby(server):
+        write = asyncio.create_task(database.read(lambda _: keys.write(insert)))
+        await wait_for_waiting_commits(database, 1)
+        write.cancel()
+        await asyncio.sleep(0.3)
+        keys.close()
+        await asyncio.sleep(0.3)  # a cancellation request would have reached the server
+        assert await database.read(run_sql, "select words from notes") == []
+    await wait_for_waiting_commits(database, 0)
+    await database.close()
+
+
 @pytest.mark.parametrize("is_cancelled", [False, True])
 async def test_only_durable_writes_wait_for_standby(server: Server, is_cancelled: bool) -> None:
     """Cancelling the commit would expose it before it is replicated."""
     database = open_database(server.create_database())
     await database.write(run_sql, "create table notes (words text)")
-    server.sql("alter system set synchronous_standby_names = 'away'")
-    server.sql("select pg_reload_conf()")
-    while server.sql("show synchronous_standby_names") != "away":
-        await asyncio.sleep(0.01)
-    server.sql("checkpoint")  # commits wait only after the checkpointer has also read the setting
-    waiters_query = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'"
-    durable_write = asyncio.create_task(
-        database.write_durably(run_sql, "insert into notes values ('added')")
-    )
-    while await database.read(run_sql, waiters_query) != [(1,)]:
-        await asyncio.sleep(0.01)
-    if is_cancelled:
-        durable_write.cancel()
-        await asyncio.sleep(0.5)  # a cancellation request would have reached the server
-        await database.close()  # it reconnects on its next use
-    await database.write(run_sql, "insert into notes values ('follows from the ledger')")
-    assert await database.read(run_sql, "select words from notes") == [("follows from the ledger",)]
-    assert durable_write.done() == is_cancelled
-    server.sql("alter system reset synchronous_standby_names")
-    server.sql("select pg_reload_conf()")
-    while await database.read(run_sql, waiters_query) != [(0,)]:
-        await asyncio.sleep(0.01)
+    with without_standby(server):
+        durable_write = asyncio.create_task(
+            database.write_durably(run_sql, "insert into notes values ('added')")
+        )
+        await wait_for_waiting_commits(database, 1)
+        if is_cancelled:
+            durable_write.cancel()
+            await asyncio.sleep(0.5)  # a cancellation request would have reached the server
+            await database.close()  # it reconnects on its next use
+        await database.write(run_sql, "insert into notes values ('derived')")
+        assert await database.read(run_sql, "select words from notes") == [("derived",)]
+        assert durable_write.done() == is_cancelled
     await asyncio.wait([durable_write])
     assert is_cancelled or durable_write.exception() is None
     while len(await database.read(run_sql, "select words from notes")) != 2:
