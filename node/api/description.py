@@ -33,6 +33,7 @@ _QUERY_PATTERNS = {
     "form": "^(document|note)$",
     "receipts": "^yes$",
     "batches": "^(each|once)$",
+    "bulk": "^.*$",
     "at": "^[0-9]{1,18}$",
     "from": "^[0-9]{1,18}$",
     "height": "^[0-9]{1,18}$",
