@@ -173,7 +173,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             shared.telemetry.registry,
             config.screening_service,
             config.assessment_outage_wait_s,
-            driver.submit,
+            driver.submit if config.same_block_attestations or genesis.engine == "raft" else None,
         )
         dependencies = ApiDependencies(
             network=shared.network,

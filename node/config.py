@@ -237,6 +237,10 @@ class NodeConfig:
     """The certificate that this node presents to its peers, if `tls_certificate` has been renewed.
     Peers trust exactly this one, and ignore its dates.
     """
+    same_block_attestations: bool = False
+    """If True, a screened payment may share a block with its attestation under PBFT, as it always
+    may under Raft. This saves a block, but a malicious validator can then have it held or declined.
+    """
 
     def validate(self, files: bool = True) -> list[str]:
         """Return a message for each configuration error, or an empty list if the node can start.
