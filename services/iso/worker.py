@@ -318,12 +318,12 @@ class GatewayWorker:
                         message_store.reschedule, [rows[0].number], retry_ms
                     )
         finally:
-            self._mark_submitted(rows[0].number)
             if not self._has_capacity():
                 self._wakeup.set()
             for row in rows:
                 self._in_progress.pop(row.number, None)
                 self._admitted.discard(row.number)
+                self._mark_submitted(row.number)
 
     def _mark_submitted(self, number: int) -> None:
         if submitted := self._submitted.get(number):
