@@ -2,6 +2,7 @@
 
 import asyncio
 
+from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.delivery import inbound_delivery
@@ -108,3 +109,21 @@ async def test_empty_blocks_and_lease_renewals_wake_no_loop(fake_ledger, tmp_pat
         watch = PendingWatch(birch.books, bytes(20), lambda: None, lambda: fake_ledger.now_ms)
         loops = birch.delivery.run(), birch.lost_messages.run(), watch.run()
         await check_loops_are_idle(birch.database, loops, 3, index_empty_block, monkeypatch)
+
+
+async def test_running_delivery_follows_blocks_without_polling(fake_ledger, tmp_path, monkeypatch):
+    for name in ("IDLE_POLL_S", "POLL_INTERVAL_S"):
+        monkeypatch.setattr(inbound_delivery, name, 3_600)
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        task = asyncio.create_task(birch.delivery.run())
+        for number in (1, 2):
+            payment = make_outbound_payment(fake_ledger, payer, payee, number)
+            (root,) = await alder.sender.hand_over(BIRCH, [payment])
+            terms = payer, payee, 1250_75, "EUR", payment.payment
+            fake_ledger.seal(fake_ledger.make_transfer(*terms, payload_root=root))
+            await birch.index()
+            async with asyncio.timeout(120):
+                while len(birch.received_files()) < number:
+                    await asyncio.sleep(0.01)
+        await cancel_and_wait(task)
