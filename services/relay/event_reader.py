@@ -25,7 +25,6 @@ from tallystick.services.books.database.cursor import (
     Cursor,
     LedgerPosition,
     decode_position,
-    last_block_position,
     parse_position,
 )
 from tallystick.services.books.database.markers import is_marker_row
@@ -63,6 +62,7 @@ from tallystick.services.books.queries.pending_events import (
     PendingEvent,
     list_pending_events,
 )
+from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.queries.row_mapping import DETAILED_KINDS
 from tallystick.services.relay.cloud_events import Entry, Event
 
@@ -123,7 +123,7 @@ def read_events_after(
     viewer = Viewer("relay", participant=bank, everything=bank is None)
     snapshot, after = stop_before_gap(snapshot, viewer, after)
     payments = snapshot.tables.payments.c
-    newest_position = last_block_position(snapshot.as_of.height)
+    newest_position = snapshot.last_position
     if newest_position <= after.position:
         return EventBatch((), decode_position(newest_position), snapshot.as_of.time_ms, latest)
     limit_position = snapshot.connection.execute(
@@ -148,7 +148,7 @@ def read_events_after(
     time_ms = (
         snapshot.as_of.time_ms
         if limit_position is None
-        else _read_block_time_ms(snapshot, decode_position(limit_position).height)
+        else get_block_time_ms(snapshot, decode_position(limit_position).height)
     )
     events: list[Event | PendingEvent] = [*_build_events(snapshot, event_filter, rows)]
     span = PositionSpan(after.position + 1, end_position)
@@ -172,13 +172,6 @@ def _event_cursor(event: Event | PendingEvent) -> Cursor:
     if isinstance(event, PendingEvent):
         return event.cursor
     return Cursor(parse_position(event.entry.place), event.leg)
-
-
-def _read_block_time_ms(snapshot: ReadSnapshot, height: int) -> int:
-    blocks = snapshot.tables.blocks.c
-    result = snapshot.connection.execute(select(blocks.time_ms).where(blocks.height == height))
-    time_ms: int = result.scalar_one()
-    return time_ms
 
 
 _COLUMNS: Final = (

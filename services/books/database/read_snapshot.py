@@ -19,6 +19,7 @@ from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cache.local_cache import QueryCache
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.gap_tables import Gap, load_gaps
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.shard import Shard, load_shard
@@ -85,6 +86,11 @@ class ReadSnapshot:
     gaps: Sequence[Gap] = ()
     """The blocks that the tables lack, oldest first; see `queries.gaps`."""
     _loaded_banks: list[Banks] = field(default_factory=list, repr=False, compare=False)
+
+    @property
+    def last_position(self) -> int:
+        """The last ledger position that the snapshot includes."""
+        return last_block_position(self.as_of.height)
 
     @property
     def banks(self) -> Banks:

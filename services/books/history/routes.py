@@ -41,7 +41,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries import account_history, account_lookup
 from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.filters import PaymentQuery, check_page_size
 from tallystick.services.books.queries.gaps import require_complete_blocks
 from tallystick.services.books.queries.message_details import attach_gateway_messages
 from tallystick.services.books.queries.payments import get_payment_legs, list_payments
@@ -84,8 +84,7 @@ async def list_accounts(request: web.Request) -> schemas.Accounts:
     bank = parse_int_param(query["bank"], "bank") if "bank" in query else None
     after = parse_account_param(query["after"], "after") if "after" in query else None
     limit = parse_int_param(query.get("limit", str(_ACCOUNTS_LIMIT)), "limit")
-    if not 1 <= limit <= LIMIT_MAX:
-        raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
+    check_page_size(limit)
     accounts, as_of = await read_as_viewer(
         request, account_lookup.list_accounts, bank, after, limit
     )

@@ -23,7 +23,7 @@ from tallystick.services.books.database.view_models import Asset, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
-from tallystick.services.books.queries.active_limits import last_position, list_asset_codes
+from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.limit_rows import get_bank_role_holders
 from tallystick.services.books.queries.name_lookup import (
     load_assets_by_code,
@@ -84,8 +84,7 @@ def resolve_instruction_legs(
     Its accounts and assets need not exist.
     """
     parties = load_parties_by_account(snapshot, all_parties(instruction))
-    parties_by_index = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
-    named_parties = {party.account: party for party in parties_by_index.values()}
+    named_parties = attach_payee_names(snapshot, viewer, parties)
     known_codes = set(list_asset_codes(snapshot)) & {leg.asset for leg in instruction.legs}
     assets = load_assets_by_code(snapshot, known_codes)
     return tuple(
@@ -118,7 +117,7 @@ def get_authorization_or_deal(
     end_position = snapshot.connection.scalar(
         select(waits.ended).where(waits.digest == digest).limit(1)
     )
-    if end_position is None or end_position > last_position(snapshot):
+    if end_position is None or end_position > snapshot.last_position:
         return pending_payment, None
     row = snapshot.connection.execute(
         select(payments.status, payments.reason, payments.amount_minor, blocks.c.time_ms)
@@ -145,7 +144,7 @@ def get_authorization_or_deal(
 
 def list_issued_assets(snapshot: ReadSnapshot, viewer: Viewer) -> tuple[str, ...]:
     """Return the codes of the assets that the viewer's bank issues."""
-    if viewer.bank is None or viewer.everything:
+    if viewer.staff_bank is None:
         return ()
     table = snapshot.tables.assets.c
     query = select(table.code).where(table.issuer == viewer.bank, table.exponent.is_not(None))

@@ -78,11 +78,11 @@ def require_directory_bank(viewer: Viewer) -> int:
     """Return the bank whose directory the viewer uses. Raises `Refused(FORBIDDEN)` if there is
     none.
     """
-    if viewer.everything or viewer.bank is None:
+    if viewer.staff_bank is None:
         raise Refused(
             RejectReason.FORBIDDEN, "The payee directory is available only to the bank's own staff."
         )
-    return viewer.bank
+    return viewer.staff_bank
 
 
 def has_gateway(snapshot: ReadSnapshot, viewer: Viewer) -> bool:
@@ -163,11 +163,10 @@ def resolve_payee(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Party:
 
     Raises `Refused(BAD_FIELD)` if the text matches no payee or several.
     """
-    has_directory = viewer.bank is not None and not viewer.everything
     try:
         account = parse_account(text)
     except Refused:
-        if not has_directory:
+        if viewer.staff_bank is None:
             raise
         (matches,) = match_payees(snapshot, viewer, [text])
         if len(matches.payees) == 1:
@@ -323,8 +322,9 @@ def _load_accounts(snapshot: ReadSnapshot, account_ids: Collection[bytes]) -> _P
 
 def _attach_parties(snapshot: ReadSnapshot, entries: Sequence[Entry]) -> list[DirectoryPayee]:
     parties = load_parties_by_account(snapshot, {entry.payee.account for entry in entries})
-    placeholders = {entry.payee.account: Party(entry.payee.account, None, "") for entry in entries}
     return [
-        DirectoryPayee(entry, (placeholders | dict(parties))[entry.payee.account])
+        DirectoryPayee(
+            entry, parties.get(entry.payee.account, Party(entry.payee.account, None, ""))
+        )
         for entry in entries
     ]

@@ -8,7 +8,6 @@ from sqlalchemy import ColumnElement, Select, and_, func, or_, select
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Balance, IndexedAccount
 from tallystick.services.books.database.visibility import Viewer
@@ -60,7 +59,10 @@ def list_accounts_with_balances(
         results = []
         for account in accounts:
             balances = read_balances(snapshot, viewer, account.account, snapshot.as_of.height)
-            results.append(AccountWithBalances(account, _filter_nonzero(balances)))
+            nonzero = tuple(
+                balance for balance in balances if balance.balance_minor or balance.reserved_minor
+            )
+            results.append(AccountWithBalances(account, nonzero))
         return tuple(results)
     asset_number = lookup_asset_number(snapshot, query.asset)
     asset = assets_by_number(snapshot, [asset_number])[asset_number]
@@ -79,12 +81,6 @@ def list_accounts_with_balances(
             (Balance(asset, row.minor, None),),
         )
         for row in rows
-    )
-
-
-def _filter_nonzero(all_balances: Sequence[Balance]) -> tuple[Balance, ...]:
-    return tuple(
-        balance for balance in all_balances if balance.balance_minor or balance.reserved_minor
     )
 
 
@@ -107,7 +103,7 @@ def _select_by_balance(
         .where(
             entries.account == accounts.number,
             entries.asset == asset,
-            entries.position <= last_block_position(snapshot.as_of.height),
+            entries.position <= snapshot.last_position,
         )
         .order_by(entries.position.desc(), entries.side.desc())
         .limit(1)
@@ -146,9 +142,7 @@ def _visibility_conditions(
 ) -> Sequence[ColumnElement[bool]]:
     """Return SQL conditions that match the accounts the viewer may read, optionally of one bank."""
     accounts = snapshot.tables.accounts.c
-    conditions: list[ColumnElement[bool]] = [
-        accounts.opened <= last_block_position(snapshot.as_of.height)
-    ]
+    conditions: list[ColumnElement[bool]] = [accounts.opened <= snapshot.last_position]
     if viewer.is_customer:
         conditions.append(accounts.account.in_(sorted(viewer.accounts)))
     elif not viewer.everything:

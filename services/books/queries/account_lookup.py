@@ -18,7 +18,6 @@ from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.unknown_entries import decode_known_findings
 from tallystick.services.books.database.view_models import IndexedAccount, Usage
@@ -38,7 +37,7 @@ from tallystick.services.books.queries.name_lookup import (
     require_readable_account,
     tier_expression,
 )
-from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.periods import find_first_position_from
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 
 ACCOUNTS_MAX: Final = 200
@@ -107,7 +106,7 @@ def _load_accounts(snapshot: ReadSnapshot, account_ids: Iterable[bytes]) -> list
         .where(
             columns.account.in_(list(account_ids)),
             columns.participant.is_not(None),
-            columns.opened <= last_block_position(snapshot.as_of.height),
+            columns.opened <= snapshot.last_position,
         )
         .order_by(columns.account)
     )
@@ -179,9 +178,7 @@ def _find_near_limit_candidates(
         select(payments.position, payments.payer, payments.asset, payments.findings)
         .where(
             payments.findings.is_not(None),
-            payments.position.between(
-                _find_window_start(snapshot), last_block_position(snapshot.as_of.height)
-            ),
+            payments.position.between(_find_window_start(snapshot), snapshot.last_position),
         )
         .order_by(payments.position.desc())
         .limit(FINDINGS_SCANNED_MAX)
@@ -213,12 +210,9 @@ def _iter_limit_usages(snapshot: ReadSnapshot, pairs: Iterable[tuple[int, int]])
     window_start = _find_window_start(snapshot)
     tiers = _load_tiers(snapshot, parties)
     for account, asset in pairs:
-        totals = fetch_running_totals(
-            snapshot, account, asset, last_block_position(snapshot.as_of.height)
-        )
-        sent_minor = totals.amount_sent_since(
-            fetch_running_totals(snapshot, account, asset, window_start - 1)
-        )
+        before = fetch_running_totals(snapshot, account, asset, window_start - 1)
+        after = fetch_running_totals(snapshot, account, asset, snapshot.last_position)
+        sent_minor = after.out_minor - before.out_minor
         sent_minor -= _sum_uncounted_debits(snapshot, account, asset, window_start)
         window = Window(hours_since_epoch(time_ms), min(sent_minor, AMOUNT_MINOR_MAX), 0)
         headroom = compute_headroom(rules, tiers[account], window, assets[asset].code, time_ms)
@@ -241,7 +235,7 @@ def _sum_uncounted_debits(snapshot: ReadSnapshot, account: int, asset: int, sinc
     """
     waits = snapshot.tables.waits.c
     payments = snapshot.tables.payments.c
-    end = last_block_position(snapshot.as_of.height)
+    end = snapshot.last_position
     pending_amounts = select(waits.amount_minor).where(waits.payer == account, waits.asset == asset)
     began_in_window = waits.position.between(since, end)
     is_queued = waits.state == int(PendingState.QUEUED)
@@ -286,7 +280,7 @@ def _load_tiers(snapshot: ReadSnapshot, numbers: Iterable[int]) -> dict[int, int
 def _find_window_start(snapshot: ReadSnapshot) -> int:
     """Return the first position in the rolling 24-hour window."""
     begin_ms = (hours_since_epoch(snapshot.as_of.time_ms) - BUCKETS + 1) * BUCKET_MS
-    return first_block_position(find_height_at(snapshot, begin_ms - 1) + 1)
+    return find_first_position_from(snapshot, begin_ms)
 
 
 def _used_fraction_of_limit(used_minor: int, limit_minor: int | None) -> Fraction:

@@ -49,11 +49,8 @@ class SettledChange(NamedTuple):
         return self.position >> INDEX_BITS
 
 
-def get_current_limits(snapshot: ReadSnapshot, viewer: Viewer | None = None) -> tuple[Limit, ...]:
-    """Return the AML limits that apply to the next block. Limits are public, so any viewer may see
-    them.
-    """
-    del viewer
+def get_current_limits(snapshot: ReadSnapshot) -> tuple[Limit, ...]:
+    """Return the AML limits that apply to the next block. They are public."""
     return make_limits_lookup(snapshot)(snapshot.as_of.height + 1)
 
 
@@ -84,7 +81,7 @@ def get_limits_on_any_schema(snapshot: ReadSnapshot) -> tuple[Limit, ...]:
     changes = snapshot.tables.changes.c
     rows = snapshot.connection.execute(
         select(changes.position, changes.body)
-        .where(changes.position <= last_position(snapshot))
+        .where(changes.position <= snapshot.last_position)
         .order_by(changes.position)
     )
     settled_changes = tuple(SettledChange(row.position, decode_change(row.body)) for row in rows)
@@ -155,13 +152,9 @@ def decode_change(body: bytes) -> Change:
     change = decode_canonical(body)
     if isinstance(change, ChangePolicy):
         return Change(**{name: getattr(change, name) for name in Change.__struct_fields__})
-    return (
-        change
-        if isinstance(change, Change)
-        else fail_invariant(
-            "the changes table contains a transaction that is not a governance change"
-        )
-    )
+    if not isinstance(change, Change):
+        fail_invariant("the changes table contains a transaction that is not a governance change")
+    return change
 
 
 @lru_cache(maxsize=_LIMITS_CACHE_SIZE)
@@ -182,8 +175,3 @@ def build_genesis_limits(rules: Iterable[RuleEntry]) -> tuple[Limit, ...]:
     return tuple(
         Limit(rule.rule, rule.version, 0, rule.asset, rule.tier, rule.limit_minor) for rule in rules
     )
-
-
-def last_position(snapshot: ReadSnapshot) -> int:
-    """Return the last ledger position that the snapshot includes."""
-    return last_block_position(snapshot.as_of.height)

@@ -9,7 +9,6 @@ from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.active_limits import last_position
 
 
 def get_settlement_accounts(snapshot: ReadSnapshot) -> dict[int, bytes]:
@@ -19,7 +18,7 @@ def get_settlement_accounts(snapshot: ReadSnapshot) -> dict[int, bytes]:
     knows only the roles of the banks that it stores.
     """
     query = _select_settlement_roles(snapshot.tables.controls.bank_roles)
-    rows = snapshot.connection.execute(query, {"until": last_position(snapshot)})
+    rows = snapshot.connection.execute(query, {"until": snapshot.last_position})
     holders = {row.bank: row.holder for row in rows}
     return {bank: holder for bank, holder in holders.items() if holder is not None}
 

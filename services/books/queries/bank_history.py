@@ -30,7 +30,7 @@ from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
-from tallystick.services.books.queries.active_limits import last_position, load_rule_changes
+from tallystick.services.books.queries.active_limits import load_rule_changes
 from tallystick.services.books.queries.gaps import load_governance_bases
 from tallystick.services.books.queries.periods import height_expression
 from tallystick.wallet.core.bank_changes import BankDecline, find_bank_decline, list_bank_entries
@@ -173,7 +173,7 @@ def _iter_change_rows(snapshot: ReadSnapshot) -> Iterator[tuple[int, int, int, b
     time_ms = select(blocks.time_ms).where(blocks.height == height_expression(changes.position))
     rows = snapshot.connection.execute(
         select(changes.position, time_ms.scalar_subquery(), changes.bank, changes.body)
-        .where(changes.position <= last_position(snapshot))
+        .where(changes.position <= snapshot.last_position)
         .order_by(changes.position)
     )
     return ((row[0], row[1], row[2], row[3]) for row in rows.all())

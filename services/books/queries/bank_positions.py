@@ -9,7 +9,6 @@ from collections.abc import Iterable, Mapping
 from sqlalchemy import ColumnElement, func, select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Position, Supply
 from tallystick.services.books.database.visibility import Viewer
@@ -29,7 +28,7 @@ from tallystick.services.books.queries.name_lookup import (
     bank_name,
     lookup_account_number,
 )
-from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.periods import find_first_position_from
 from tallystick.services.books.queries.reserved_funds import load_reserved_funds
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 
@@ -40,18 +39,17 @@ def list_bank_positions(
     """Return each visible bank's total balance per asset across all its accounts, optionally for
     one bank.
     """
-    visible_bank = None if viewer.everything else viewer.bank
-    if not viewer.everything and visible_bank is None:
-        return ()
-    bank_filter = {bank_id for bank_id in (visible_bank, bank) if bank_id is not None}
-    is_other_bank_requested = len(bank_filter) > 1
-    holdings = {} if is_other_bank_requested else _load_holdings(snapshot)
+    if not viewer.everything:
+        if viewer.bank is None or bank not in (None, viewer.bank):
+            return ()
+        bank = viewer.bank
+    holdings = _load_holdings(snapshot)
     assets = assets_by_number(snapshot, {asset for _, asset in holdings})
     settlement_accounts = get_settlement_accounts(snapshot)
-    end_position = last_block_position(snapshot.as_of.height)
+    end_position = snapshot.last_position
     bank_positions = []
     for (participant, asset), balance_minor in holdings.items():
-        if bank_filter and participant not in bank_filter:
+        if bank not in (None, participant):
             continue
         root_account = derive_root_account(snapshot.genesis, participant)
         own_minor = reserved_minor = 0
@@ -138,8 +136,8 @@ def _sum_settled_since(
     kind_condition: ColumnElement[bool],
 ) -> Mapping[int, int]:
     payments = snapshot.tables.payments.c
-    start_position = first_block_position(find_height_at(snapshot, since_ms - 1) + 1)
-    end_position = last_block_position(snapshot.as_of.height)
+    start_position = find_first_position_from(snapshot, since_ms)
+    end_position = snapshot.last_position
     totals = {}
     for number in asset_numbers:
         query = select(func.sum(payments.amount_minor)).where(

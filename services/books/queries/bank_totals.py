@@ -115,16 +115,12 @@ def list_throughput(
         .order_by(table.quarter)
     ).all()
     intervals = []
-    for quarter, group in groupby(rows, key=_get_quarter_hour):
+    for quarter, group in groupby(rows, key=lambda row: row.quarter):
         quarter_rows = list(group)
         settled_minor = sum(row.out_minor for row in quarter_rows)
         payment_count = sum(row.payments for row in quarter_rows)
         intervals.append(ThroughputInterval(quarter * QUARTER_MS, settled_minor, payment_count))
     return tuple(intervals)
-
-
-def _get_quarter_hour(row: Row[Any, Any, Any]) -> int:
-    return int(row.quarter)
 
 
 def _round_up_to_quarter_hour(time_ms: int) -> int:

@@ -22,7 +22,6 @@ from tallystick.network.wire.transactions.queues import (
     date_from_number,
     date_to_number,
 )
-from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.projection.calendars import load_calendar
 from tallystick.services.books.queries.periods import (
@@ -59,7 +58,7 @@ class _Boundary(NamedTuple):
 
 def load_current_calendar(snapshot: ReadSnapshot, asset: str) -> CalendarRecord:
     """Return an asset's calendar as the ledger had it at the snapshot's height."""
-    position = last_block_position(snapshot.as_of.height)
+    position = snapshot.last_position
     return load_calendar(snapshot.connection, snapshot.tables.queues, asset, position)
 
 

@@ -11,14 +11,10 @@ from sqlalchemy import func, select
 
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
-from tallystick.services.books.database.cursor import (
-    LedgerPosition,
-    decode_position,
-    last_block_position,
-)
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.index.projection.control_warnings import WarningKind
-from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.periods import find_last_position_before
 
 REPORTED_MS: Final = 86_400_000
 """How long after its block a transaction is reported."""
@@ -37,7 +33,7 @@ class ControlWarning(NamedTuple):
 def list_control_warnings(snapshot: ReadSnapshot) -> list[ControlWarning]:
     """Return the warnings of the last 24 hours. A shard has only those of its own banks."""
     start_ms = snapshot.as_of.time_ms - REPORTED_MS
-    start = _find_position_before(snapshot, start_ms)
+    start = find_last_position_before(snapshot, start_ms)
     warnings = snapshot.tables.controls.warnings.c
     recorded = select(warnings.kind, warnings.bank, func.max(warnings.position))
     recorded = recorded.where(warnings.position > start).group_by(warnings.kind, warnings.bank)
@@ -54,10 +50,6 @@ def list_control_warnings(snapshot: ReadSnapshot) -> list[ControlWarning]:
         for (kind, bank_id), position in sorted(latest.items(), key=lambda item: item[1])
         if bank_id == bank.id
     ]
-
-
-def _find_position_before(snapshot: ReadSnapshot, time_ms: int) -> int:
-    return last_block_position(find_height_at(snapshot, time_ms - 1))
 
 
 def _list_late_periods(snapshot: ReadSnapshot, start_ms: int) -> list[tuple[str, int, int]]:
@@ -87,7 +79,7 @@ def _iter_late_payments(
     account that the bank's root or settlement account had funded in that period.
     """
     tables = snapshot.tables
-    start, end = (_find_position_before(snapshot, time_ms) for time_ms in (from_ms, until_ms))
+    start, end = (find_last_position_before(snapshot, time_ms) for time_ms in (from_ms, until_ms))
     asset_number = select(tables.assets.c.number).where(tables.assets.c.code == asset)
     funding, payout = tables.entries.alias().c, tables.entries.alias().c
     customer, payee = tables.accounts.alias().c, tables.accounts.alias().c

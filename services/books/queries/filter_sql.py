@@ -7,7 +7,6 @@ for hidden data must match nothing, or the number of results would leak it.
 from sqlalchemy import ColumnElement, and_, func, not_, or_, select
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.markers import (
     MarkerFilter,
     marker_condition,
@@ -23,7 +22,7 @@ from tallystick.services.books.queries.index_ranges import (
     issuance_condition,
     settled_condition,
 )
-from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.periods import find_last_position_before
 
 
 def build_filter_conditions(
@@ -81,8 +80,8 @@ def _build_view_conditions(
 def find_last_listed_position(snapshot: ReadSnapshot, query: PaymentQuery) -> int:
     """Return the end of the period that a list covers, whichever of its pages is read."""
     if query.to_ms is None:
-        return last_block_position(snapshot.as_of.height)
-    return last_block_position(find_height_at(snapshot, query.to_ms - 1))
+        return snapshot.last_position
+    return find_last_position_before(snapshot, query.to_ms)
 
 
 def should_show_gateway_rejections(viewer: Viewer, query: PaymentQuery) -> bool:

@@ -21,6 +21,12 @@ LIMIT_MAX: Final = 200
 """Maximum number of lines per page."""
 
 
+def check_page_size(limit: int, limit_max: int = LIMIT_MAX) -> None:
+    """Raise `Refused(BAD_REQUEST)` if a page size is out of range."""
+    if not 1 <= limit <= limit_max:
+        raise bad_request_error(f"limit must be between 1 and {limit_max}.")
+
+
 class ListView(StrEnum):
     """Which of the ledger's outcomes a list has."""
 

@@ -13,8 +13,6 @@ import msgspec
 from sqlalchemy import func, select
 
 from tallystick.network.proofs.base_state import BaseState
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
-from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.database.cursor import (
     HEIGHT_MAX,
     INDEX_BITS,
@@ -26,6 +24,7 @@ from tallystick.services.books.database.gap_tables import GAP_IDS, OPENING_ID, G
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_accounts import derive_root_account
 
 _decode_governance: Final = lru_cache(maxsize=16)(msgspec.msgpack.Decoder(BaseState).decode)
 
@@ -155,7 +154,7 @@ def _list_oldest_accounts(
         return None
     if reader.is_customer or reader.bank is None:
         return reader.accounts
-    return [account_id(chain_of(genesis_hash(snapshot.genesis)), ParticipantId(reader.bank), 0)]
+    return [derive_root_account(snapshot.genesis, reader.bank)]
 
 
 def _may_exist_at(snapshot: ReadSnapshot, accounts: Collection[bytes], height: int) -> bool:

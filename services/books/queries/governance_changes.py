@@ -13,9 +13,6 @@ from typing import Final
 from sqlalchemy import literal_column, select
 
 from tallystick.network.proofs.governance_records import COMPLIANCE, GOVERNOR, latest_limits
-from tallystick.network.wire.errors import bad_request_error
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
-from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.transactions import NO_ACCOUNT, Change, NewLimit
 from tallystick.services.books.database.cursor import INDEX_BITS, LedgerPosition, decode_position
@@ -32,10 +29,11 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import (
     build_genesis_limits,
     decode_change,
-    last_position,
     load_rule_changes,
 )
+from tallystick.services.books.queries.bank_accounts import derive_root_account
 from tallystick.services.books.queries.bank_decisions import iter_bank_changes
+from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.books.queries.name_lookup import (
     bank_name,
     load_parties_by_account,
@@ -73,12 +71,11 @@ def list_governance_changes(
     Limits, roles, assets and banks are public. A tier change is visible only to viewers who may
     read the account.
     """
-    if not 1 <= query.limit <= CHANGES_MAX:
-        raise bad_request_error(f"limit must be between 1 and {CHANGES_MAX}.")
+    check_page_size(query.limit, CHANGES_MAX)
     if query.account is not None:
         require_readable_account(snapshot, viewer, query.account)
     reader = _ChangeReader(snapshot, viewer, query)
-    end_position = last_position(snapshot)
+    end_position = snapshot.last_position
     if query.before is not None:
         end_position = min(end_position, query.before.position - 1)
     merged_changes = heapq.merge(
@@ -92,17 +89,13 @@ def list_governance_changes(
     return Page(changes, snapshot.as_of, changes[-1].place if has_more else None)
 
 
-def get_current_roles(
-    snapshot: ReadSnapshot, viewer: Viewer | None = None
-) -> dict[str, tuple[Party, int]]:
+def get_current_roles(snapshot: ReadSnapshot) -> dict[str, tuple[Party, int]]:
     """Return the current holder of each role and the block from which they have held it.
 
     The initial governor comes from the genesis document. The governor also sets limits until the
     compliance role is assigned.
     """
-    del viewer
-    history = _ChangeHistory.from_snapshot(snapshot)
-    holders = {GOVERNOR: (history.root_account(snapshot.genesis.governor).account, 0)}
+    holders = {GOVERNOR: (derive_root_account(snapshot.genesis, snapshot.genesis.governor), 0)}
     for settled_change in load_rule_changes(snapshot):
         if settled_change.height <= snapshot.as_of.height:
             for role in settled_change.change.roles:
@@ -176,9 +169,7 @@ class _ChangeReader:
         )
         for row, change in zip(rows, changes, strict=True):
             decisions = list(self._iter_decisions(row.position, change, parties, previous_tiers))
-            visible_decisions = tuple(
-                decision for decision in decisions if self._matches_query(decision)
-            )
+            visible_decisions = tuple(filter(self._matches_query, decisions))
             is_unfiltered = self.query == ChangeQuery(
                 before=self.query.before, limit=self.query.limit
             )
@@ -279,7 +270,6 @@ class _ChangeHistory:
     """The previous value of each limit and role at every change to it."""
 
     snapshot: ReadSnapshot
-    chain: int
     limits: dict[tuple[int, _LimitKey], int] = field(default_factory=dict)
     roles: dict[tuple[int, str], bytes] = field(default_factory=dict)
 
@@ -287,7 +277,7 @@ class _ChangeHistory:
     def from_snapshot(cls, snapshot: ReadSnapshot) -> "_ChangeHistory":
         """Replay the rule changes, recording the limit or role holder that each one replaced."""
         genesis = snapshot.genesis
-        history = cls(snapshot, chain_of(genesis_hash(genesis)))
+        history = cls(snapshot)
         limits = {
             key: genesis_limit.limit_minor
             for key, genesis_limit in latest_limits(build_genesis_limits(genesis.rules)).items()
@@ -316,7 +306,7 @@ class _ChangeHistory:
 
     def root_account(self, bank: int) -> Party:
         """Return a bank's root account."""
-        account = account_id(self.chain, ParticipantId(bank), 0)
+        account = derive_root_account(self.snapshot.genesis, bank)
         return Party(account, bank, bank_name(self.snapshot, bank))
 
 

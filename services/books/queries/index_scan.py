@@ -14,17 +14,15 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, Row, Select
 
 from tallystick.network.wire.bounds import LEGS_MAX
-from tallystick.services.books.database.cursor import (
-    LedgerPosition,
-    decode_position,
-    first_block_position,
-    last_block_position,
-)
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.payment_lookup import find_positions_by_id
-from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.periods import (
+    find_first_position_from,
+    find_last_position_before,
+)
 
 SCAN_STEP_ROWS: Final = (512, 2_048, 4_096)
 """Number of rows examined in each step. The scan stops after any step that fills the page."""
@@ -76,15 +74,15 @@ def resolve_position_span(
 ) -> PositionSpan:
     """Return the range of ledger positions allowed by the query's cursors and time filters."""
     low = 0
-    high = last_block_position(snapshot.as_of.height)
+    high = snapshot.last_position
     if query.after is not None:
         low = max(low, query.after.position + 1)
     if query.before is not None:
         high = min(high, query.before.position - 1)
     if query.from_ms is not None:
-        low = max(low, first_block_position(find_height_at(snapshot, query.from_ms - 1) + 1))
+        low = max(low, find_first_position_from(snapshot, query.from_ms))
     if query.to_ms is not None:
-        high = min(high, last_block_position(find_height_at(snapshot, query.to_ms - 1)))
+        high = min(high, find_last_position_before(snapshot, query.to_ms))
     if query.id is None:
         return PositionSpan(low, high)
     id_positions = find_positions_by_id(snapshot, viewer, query)

@@ -17,7 +17,6 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Page, Party
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.index.projection.controls import NO_ROWS, decode_rows
-from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.name_lookup import (
     load_assets_by_code,
     load_parties_by_account,
@@ -110,7 +109,7 @@ def get_bank_role_holders(snapshot: ReadSnapshot, viewer: Viewer, bank: int) -> 
         return {}
     roles = snapshot.tables.controls.bank_roles.c
     query = select(roles.role, roles.holder).where(
-        roles.bank == bank, roles.position <= last_position(snapshot)
+        roles.bank == bank, roles.position <= snapshot.last_position
     )
     holder_by_role = dict(snapshot.connection.execute(query.order_by(roles.position)).all())
     parties = load_parties_by_account(snapshot, filter(None, holder_by_role.values()))
@@ -138,7 +137,7 @@ def list_bank_role_changes(
             roles.position.desc()
         )
         next_query = same_role.where(
-            roles.position.between(row.position + 1, last_position(snapshot))
+            roles.position.between(row.position + 1, snapshot.last_position)
         )
         previous_holder = snapshot.connection.scalar(previous_query)
         is_current = snapshot.connection.execute(next_query).first() is None

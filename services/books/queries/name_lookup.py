@@ -8,7 +8,6 @@ from sqlalchemy import ColumnElement, Select, Table, bindparam, func, select
 
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.shard_access import require_bank
 from tallystick.services.books.database.view_models import AsOf, Asset, Party
@@ -171,7 +170,7 @@ def tier_expression(snapshot: ReadSnapshot) -> ColumnElement[int]:
         select(tiers.before)
         .where(
             tiers.account == accounts.number,
-            tiers.position > last_block_position(snapshot.as_of.height),
+            tiers.position > snapshot.last_position,
         )
         .order_by(tiers.position)
         .limit(1)

@@ -32,15 +32,11 @@ def attach_payee_names(
 
     The accounts are returned unchanged unless the snapshot was created with `with_payee_names`.
     """
-    if (
-        not snapshot.includes_payee_names
-        or snapshot.vault is None
-        or not parties
-        or not _has_payee_directory(viewer)
-    ):
+    bank, vault = viewer.staff_bank, snapshot.vault
+    if not snapshot.includes_payee_names or vault is None or bank is None or not parties:
         return parties
     accounts = {party.account for party in parties.values()}
-    names = find_payee_names(snapshot.connection, snapshot.vault, viewer.bank or 0, accounts)
+    names = find_payee_names(snapshot.connection, vault, bank, accounts)
     if not names:
         return parties
     return {
@@ -64,13 +60,9 @@ def load_account_names(
 
 def find_payee_accounts(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Mapping[bytes, str]:
     """Return the accounts and names of the payees that match a name, IBAN or account number."""
-    if snapshot.vault is None or not _has_payee_directory(viewer):
+    if snapshot.vault is None or (bank := viewer.staff_bank) is None:
         return {}
     marks = parse_payee_query(text).identifiers
-    matches = find_entries(snapshot.connection, snapshot.vault, viewer.bank or 0, marks, ended=True)
+    matches = find_entries(snapshot.connection, snapshot.vault, bank, marks, ended=True)
     payees = [entry.payee for entries in matches.values() for entry in entries]
     return {payee.account: payee.name for payee in payees}
-
-
-def _has_payee_directory(viewer: Viewer) -> bool:
-    return viewer.bank is not None and not viewer.everything

@@ -89,12 +89,10 @@ def list_payments(
                 lookup_account_number(snapshot, account) for account in sorted(viewer.accounts)
             )
             ranges = build_index_ranges(snapshot, viewer, tuple(numbers), subquery)
+        elif viewer.has_no_account_access:
+            ranges = []
         else:
-            ranges = (
-                []
-                if viewer.has_no_account_access
-                else _build_search_ranges(snapshot, viewer, subquery)
-            )
+            ranges = _build_search_ranges(snapshot, viewer, subquery)
         span = resolve_position_span(snapshot, viewer, subquery)
         return scan_page(snapshot, ranges, span, subquery)
 
@@ -268,9 +266,8 @@ def _build_search_ranges(
     asset_conditions: list[ColumnElement[bool]] = []
     if query.asset is not None:
         asset_conditions.append(columns.asset == lookup_asset_number(snapshot, query.asset))
-        if should_show_gateway_rejections(
-            viewer, query
-        ):  # their real asset is checked in their messages
+        # The real asset of a gateway's rejection is checked in its message.
+        if should_show_gateway_rejections(viewer, query):
             asset_conditions = [
                 or_(*asset_conditions, rejection_condition(snapshot.tables.payments))
             ]

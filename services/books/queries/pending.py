@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import ColumnElement, false, or_, select, true
 
 from tallystick.network.proofs.pending_records import PendingState, deal_key
-from tallystick.network.wire.errors import bad_request_error, fail_invariant
+from tallystick.network.wire.errors import fail_invariant
 from tallystick.network.wire.transactions import Instruction, Leg, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
@@ -20,8 +20,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import Asset, Page, Party
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.active_limits import last_position
-from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.books.queries.name_lookup import (
     load_assets_by_code,
     load_parties_by_account,
@@ -57,8 +56,7 @@ class PendingQuery:
     limit: int = 50
 
     def __post_init__(self) -> None:
-        if not 1 <= self.limit <= LIMIT_MAX:
-            raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
+        check_page_size(self.limit)
 
 
 class PendingLeg(NamedTuple):
@@ -115,7 +113,7 @@ def list_pending_payments(
         Refused: FOREIGN_ACCOUNT if the query names an account that the viewer may not read.
     """
     parties = snapshot.tables.pending.parties.c
-    end_position = last_position(snapshot)
+    end_position = snapshot.last_position
     is_pending: ColumnElement[bool] = parties.ended.is_(None)
     conditions = [
         or_(is_pending, parties.ended > end_position) if snapshot.is_past else is_pending,
@@ -162,7 +160,7 @@ def find_pending_by_digest(
         )
         .join_from(parties, bodies, bodies.c.digest == parties.c.digest)
         .join(blocks, blocks.c.height == height_expression(parties.c.position))
-        .where(parties.c.digest == digest, parties.c.position <= last_position(snapshot))
+        .where(parties.c.digest == digest, parties.c.position <= snapshot.last_position)
         .where(party_condition(snapshot, viewer))
         .limit(1)
     ).all()
@@ -240,11 +238,9 @@ def party_condition(snapshot: ReadSnapshot, viewer: Viewer) -> ColumnElement[boo
 def decode_instruction(body: bytes) -> Instruction:
     """Decode the stored bytes of an authorization, a deal or a queued payment."""
     transaction = decode_canonical(body)
-    return (
-        transaction
-        if isinstance(transaction, Instruction)
-        else fail_invariant("a listed payment is not an instruction")
-    )
+    if not isinstance(transaction, Instruction):
+        fail_invariant("a listed payment is not an instruction")
+    return transaction
 
 
 def _build_pending_payments(
@@ -295,7 +291,7 @@ def _find_mismatch(
     row = snapshot.connection.execute(
         select(table.position, table.body)
         .where(
-            table.deal == deal_key(side), table.position.between(position, last_position(snapshot))
+            table.deal == deal_key(side), table.position.between(position, snapshot.last_position)
         )
         .order_by(table.position.desc())
         .limit(1)

@@ -11,7 +11,11 @@ from zoneinfo import ZoneInfo
 from sqlalchemy import ColumnElement, literal_column, select
 
 from tallystick.network.wire.date_periods import midnight_ms, parse_period
-from tallystick.services.books.database.cursor import INDEX_BITS
+from tallystick.services.books.database.cursor import (
+    INDEX_BITS,
+    first_block_position,
+    last_block_position,
+)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 
 
@@ -38,6 +42,16 @@ def find_height_at(snapshot: ReadSnapshot, time_ms: int) -> int:
         .limit(1)
     ).scalar()
     return height or 0
+
+
+def find_first_position_from(snapshot: ReadSnapshot, time_ms: int) -> int:
+    """Return the position at which the first block at or after `time_ms` begins."""
+    return first_block_position(find_height_at(snapshot, time_ms - 1) + 1)
+
+
+def find_last_position_before(snapshot: ReadSnapshot, time_ms: int) -> int:
+    """Return the position at which the last block before `time_ms` ends."""
+    return last_block_position(find_height_at(snapshot, time_ms - 1))
 
 
 def get_block_time_ms(snapshot: ReadSnapshot, height: int) -> int:

@@ -10,7 +10,7 @@ from sqlalchemy import select
 from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Finding, Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.services.books.database.cursor import decode_position, last_block_position
+from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.markers import is_marker_row
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
@@ -60,7 +60,7 @@ def fetch_hold_outcomes(snapshot: ReadSnapshot, rows: Sequence[Any]) -> Mapping[
     if not interim_rows:
         return {}
     waits = snapshot.tables.waits.c
-    snapshot_end = last_block_position(snapshot.as_of.height)
+    snapshot_end = snapshot.last_position
     hold_rows = snapshot.connection.execute(
         select(waits.position, waits.digest, waits.ended).where(
             waits.payer.in_(sorted({row.payer for row in interim_rows})),
@@ -125,7 +125,7 @@ def build_history_lines(
     declines = _find_banks_causing_declines(snapshot, rows, parties_by_number)
     lines = []
     for row in rows:
-        visible_details = _get_visible_details(
+        visible_details = get_visible_details(
             viewer, parties_by_number[row.payer], parties_by_number.get(row.payee)
         )
         if not _is_row_visible(row, visible_details):
@@ -206,7 +206,7 @@ def build_payments(
     for row in rows:
         payer = parties_by_number[row.payer]
         payee = parties_by_number.get(row.payee)
-        visible_details = _get_visible_details(viewer, payer, payee)
+        visible_details = get_visible_details(viewer, payer, payee)
         if not _is_row_visible(row, visible_details):
             continue
         payments[row.position, row.leg] = IndexedPayment(
@@ -282,23 +282,19 @@ def _fetch_references(
     for row in rows:
         payer = parties_by_number[row.payer]
         payee = parties_by_number.get(row.payee)
-        if PaymentDetail.REFERENCE in _get_visible_details(viewer, payer, payee):
+        if PaymentDetail.REFERENCE in get_visible_details(viewer, payer, payee):
             keys.add((payer.account, row.id))
     if not keys:
         return {}
     return payment_references.load_references(snapshot.connection, snapshot.vault, keys)
 
 
-def _get_visible_details(
+def get_visible_details(
     viewer: Viewer, payer: Party, payee: Party | None
 ) -> frozenset[PaymentDetail]:
-    if payee is None:
-        return VISIBLE_DETAILS[
-            viewer.get_payment_relationship(payer.account, payer.participant, None, None)
-        ]
-    side = viewer.get_payment_relationship(
-        payer.account, payer.participant, payee.account, payee.participant
-    )
+    """Return what the viewer may see of a payment between two accounts."""
+    payee_fields = (None, None) if payee is None else (payee.account, payee.participant)
+    side = viewer.get_payment_relationship(payer.account, payer.participant, *payee_fields)
     return VISIBLE_DETAILS[side]
 
 
@@ -312,11 +308,8 @@ def _is_row_visible(row: AnyRow, visible_details: frozenset[PaymentDetail]) -> b
 
 def _visible_reason(row: AnyRow, visible_details: frozenset[PaymentDetail]) -> RejectReason | None:
     reason = BY_NUMBER.get(row.reason)
-    return (
-        None
-        if reason in AML_REJECTION_REASONS and PaymentDetail.RULED not in visible_details
-        else reason
-    )
+    is_hidden = reason in AML_REJECTION_REASONS and PaymentDetail.RULED not in visible_details
+    return None if is_hidden else reason
 
 
 def _visible_findings(

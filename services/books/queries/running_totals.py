@@ -28,12 +28,6 @@ class RunningTotals(NamedTuple):
     position: int | None
     """Position of the last entry, or None if there are no entries."""
 
-    def amount_sent_since(self, earlier: "RunningTotals") -> int:
-        """Return the amount that left the account between an earlier set of running totals and this
-        one, in minor units.
-        """
-        return self.out_minor - earlier.out_minor
-
 
 class BalancePoint(NamedTuple):
     """A balance, with the position and time of the entry that produced it."""
@@ -89,7 +83,7 @@ def sample_balances(
     """
     query = (
         _select_entry_balances(snapshot, account, asset, span)
-        .order_by(*_entry_order(snapshot))
+        .order_by(*snapshot.tables.entries.c["position", "side"])
         .limit(INDIVIDUAL_ENTRIES_MAX + 1)
     )
     rows = snapshot.connection.execute(query).all()
@@ -156,11 +150,6 @@ def _select_entry_balances(
         entries.asset == asset,
         entries.position.between(span.low, span.high),
     )
-
-
-def _entry_order(snapshot: ReadSnapshot) -> tuple[ColumnElement[int], ...]:
-    entries = snapshot.tables.entries.c
-    return entries.position, entries.side
 
 
 def _select_chunk_minimums(

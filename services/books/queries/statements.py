@@ -93,7 +93,7 @@ def _compute_asset_totals(
     """Derive one asset's totals from the running totals at both ends of the span."""
     opening = fetch_running_totals(snapshot, account, asset_id, span.low - 1)
     closing = fetch_running_totals(snapshot, account, asset_id, span.high)
-    out_minor = closing.amount_sent_since(opening)
+    out_minor = closing.out_minor - opening.out_minor
     lowest = find_lowest_balance(snapshot, account, asset_id, span)
     has_fallen = lowest is not None and lowest.balance_minor < opening.balance_minor
     entry_count = closing.number - opening.number

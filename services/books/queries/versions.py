@@ -6,12 +6,10 @@ from typing import Any
 
 from sqlalchemy import ColumnElement, Table, and_, false, or_, select, true
 
-from tallystick.network.wire.errors import bad_request_error
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
-from tallystick.services.books.queries.active_limits import last_position
-from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.books.queries.periods import height_expression
 
 
@@ -28,13 +26,12 @@ class ControlQuery:
     limit: int = 50
 
     def __post_init__(self) -> None:
-        if not 1 <= self.limit <= LIMIT_MAX:
-            raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
+        check_page_size(self.limit)
 
 
 def in_force_condition(snapshot: ReadSnapshot, table: Table) -> ColumnElement[bool]:
     """Return a SQL condition for the versions that are current at the snapshot's height."""
-    end = last_position(snapshot)
+    end = snapshot.last_position
     return and_(table.c.position <= end, or_(table.c.ended.is_(None), table.c.ended > end))
 
 
@@ -59,7 +56,7 @@ def fetch_versions_page(
     """
     blocks = snapshot.tables.blocks
     position = table.c.position
-    max_position = last_position(snapshot)
+    max_position = snapshot.last_position
     if query.before is not None:
         max_position = min(max_position, query.before.position - 1)
     filters = [*conditions, position <= max_position]

@@ -8,7 +8,7 @@ from zoneinfo import ZoneInfo
 from aiohttp import web
 
 from tallystick.network.proofs.statement_file import statement_to_bytes
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.server.ratelimit.quotas import ConcurrencyLimit
@@ -102,9 +102,8 @@ def _resolve_past_heights(
         return resolve_proof_heights(snapshot, query["period"], zone, account)
     first_height, last_height = resolve_period_heights(snapshot, query, zone)
     if not 1 <= first_height <= resolve_height(snapshot, last_height):
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "The period must contain at least one block, starting at height 1 or later.",
+        raise bad_request_error(
+            "The period must contain at least one block, starting at height 1 or later."
         )
     return first_height, last_height
 

@@ -5,7 +5,7 @@ Verification of statements and collection of account proofs are in other modules
 
 import zlib
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final
 from zoneinfo import ZoneInfo
 
 from sqlalchemy import select
@@ -18,7 +18,7 @@ from tallystick.network.proofs.statement_file import (
     decode_account_contents,
 )
 from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX, has_totals_since
-from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
@@ -95,14 +95,14 @@ def resolve_proof_heights(
     calendar_period = parse_named_period(snapshot, period, zone)
     business_period = resolve_statement_period(snapshot, account, period, zone)
     if not business_period.has_ended:
-        raise Refused(RejectReason.BAD_REQUEST, f"The period {period} has not ended yet.")
+        raise bad_request_error(f"The period {period} has not ended yet.")
     first_height = min(business_period.first_height, calendar_period.first_height)
     last_height = business_period.last_height
     has_calendar_period_ended = calendar_period.end_ms <= snapshot.as_of.time_ms
     if has_calendar_period_ended:
         last_height = max(last_height, calendar_period.last_height)
     if last_height < first_height:
-        raise Refused(RejectReason.BAD_REQUEST, f"The network produced no blocks in {period}.")
+        raise bad_request_error(f"The network produced no blocks in {period}.")
     if not has_calendar_period_ended or last_height > calendar_period.last_height:
         # The last block is already at or after the close.
         return first_height, last_height
@@ -160,9 +160,8 @@ def _select_account_proofs(
             "Only your bank can generate statements with proofs. Request one from your bank.",
         )
     if not 1 <= first_height <= last_height:
-        raise Refused(
-            RejectReason.BAD_REQUEST,
-            "Invalid block range: the first block must be at least 1 and not after the last block.",
+        raise bad_request_error(
+            "Invalid block range: the first block must be at least 1 and not after the last block."
         )
     require_complete_blocks(snapshot, account, first_height, last_height)
     columns = ACCOUNT_PROOFS.c
@@ -229,7 +228,7 @@ def _require_gap_covered(
     raise Refused(RejectReason.NOT_FOUND, message)
 
 
-def _missing_proofs_message(snapshot: ReadSnapshot, stored_proofs: Sequence[object]) -> str:
+def _missing_proofs_message(snapshot: ReadSnapshot, stored_proofs: Sequence[Any]) -> str:
     if is_following_feed(snapshot.connection):
         return f"This period has no proofs: {NOT_ON_FEED_MESSAGE}."
     if not stored_proofs:
@@ -237,7 +236,7 @@ def _missing_proofs_message(snapshot: ReadSnapshot, stored_proofs: Sequence[obje
             "No proofs are stored for this account yet. To generate them, call PUT …/proofs with "
             "this period."
         )
-    first_height, last_height = (getattr(stored_proofs[index], "height", 0) for index in (0, -1))
+    first_height, last_height = stored_proofs[0].height, stored_proofs[-1].height
     return (
         f"Proofs for this account are stored only from block {first_height} to block {last_height}. To generate "
         "more, call PUT …/proofs with this period."

@@ -11,8 +11,7 @@ from typing import Final
 
 from aiohttp import hdrs, web
 
-from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.errors import bad_request_error
 from tallystick.server.http.content_negotiation import choose_media_type
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.services.books.api import schemas, serializers, table_export
@@ -103,9 +102,7 @@ async def send_statement(
     query = read_query_params(request, _STATEMENT_PARAMS)
     export_format = query.get("format") or _negotiate_format(request)
     if export_format not in CONTENT_TYPES:
-        raise Refused(
-            RejectReason.BAD_REQUEST, f"format must be one of {', '.join(CONTENT_TYPES)}."
-        )
+        raise bad_request_error(f"format must be one of {', '.join(CONTENT_TYPES)}.")
     asset = query["asset"].upper() if "asset" in query else None
     is_localized = for_people or "decimal" in query
     style = table_export.negotiate_csv_style(request) if is_localized else PLAIN
@@ -117,16 +114,13 @@ async def send_statement(
                 snapshot, account, query["period"], deps.zone, asset
             )
         totals = fetch_period_totals(snapshot, viewer, account, block_period, asset)
-        heights = block_period.first_height, block_period.last_height
         turnovers = fetch_period_turnovers(snapshot, account, block_period, totals)
-        return StatementHead(
-            account, *heights, totals, snapshot.as_of, block_period.by_asset, turnovers
-        )
+        return StatementHead(account, block_period, totals, snapshot.as_of, turnovers)
 
     head = await run_query(request, read_statement_head, viewer)
     response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: CONTENT_TYPES[export_format]})
     set_freshness_headers(response, head.as_of)
-    period = query.get("period") or f"{head.first_height}-{head.last_height}"
+    period = query.get("period") or f"{head.period.first_height}-{head.period.last_height}"
     if export_format != "json":
         file_name = f"statement-{account.hex()[:12]}-{period}.{export_format}"
         response.headers[hdrs.CONTENT_DISPOSITION] = f'attachment; filename="{file_name}"'
@@ -164,9 +158,7 @@ async def _iter_line_pages(
 ) -> AsyncIterator[Sequence[Line]]:
     """Yield the statement's entries in ledger order, one page at a time."""
     payment_query: PaymentQuery | None = PaymentQuery(
-        newest_first=False,
-        limit=LIMIT_MAX,
-        asset=asset,
+        newest_first=False, limit=LIMIT_MAX, asset=asset
     )
     while payment_query is not None:
         page = await books.run_query(_read_line_page, viewer, head, payment_query)
@@ -188,7 +180,7 @@ async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[s
         serializers.serialize_statement_totals(row, head.turnovers[row.asset.code])
         for row in head.totals
     ]
-    if head.by_asset:
+    if head.period.by_asset:
         for index, asset_totals in enumerate(totals):
             first_height, last_height = head.period.asset_heights(asset_totals.asset)
             totals[index] = asset_totals.model_copy(
@@ -196,8 +188,8 @@ async def _stream_json(head: StatementHead, lines: LinePages) -> AsyncIterator[s
             )
     document = schemas.Statement.model_construct(
         account=head.account.hex(),
-        first_height=head.first_height,
-        last_height=head.last_height,
+        first_height=head.period.first_height,
+        last_height=head.period.last_height,
         as_of=serializers.serialize_as_of(head.as_of),
         totals=totals,
         lines=[],

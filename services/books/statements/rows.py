@@ -3,7 +3,7 @@ closing balances.
 """
 
 from collections.abc import AsyncIterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final, TypeAlias
 
 from tallystick.network.proofs.receipts import Status
@@ -17,7 +17,6 @@ from tallystick.services.books.api.spreadsheets.cells import (
 )
 from tallystick.services.books.database.view_models import AsOf, Line, Totals
 from tallystick.services.books.index.projection.decoded_transactions import REDEEM, SEIZE
-from tallystick.services.books.queries.business_dates import BusinessPeriod
 from tallystick.services.books.queries.turnover import Turnover
 from tallystick.services.books.statements.periods import StatementPeriod
 
@@ -89,18 +88,11 @@ class StatementHead:
     """A statement's account, period and totals, which precede its entries."""
 
     account: bytes
-    first_height: int
-    last_height: int
+    period: StatementPeriod
     totals: tuple[Totals, ...]
     as_of: AsOf
-    by_asset: Mapping[str, BusinessPeriod] = field(default_factory=dict)
-    """Each asset's own period, if any of them follows a business calendar."""
-    turnovers: Mapping[str, Turnover] = field(default_factory=dict)
+    turnovers: Mapping[str, Turnover]
     """The settled payments of each asset, by code."""
-
-    @property
-    def period(self) -> StatementPeriod:
-        return StatementPeriod(self.first_height, self.last_height, by_asset=self.by_asset)
 
 
 async def iter_statement_rows(

@@ -9,7 +9,7 @@ from typing import Any, Final
 from sqlalchemy import Select, func, or_, select
 
 from tallystick.services.books.compliance.restrictions.queries import count_restrictions_by_bank
-from tallystick.services.books.database.cursor import first_block_position, last_block_position
+from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASES
 from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
@@ -49,7 +49,7 @@ def compute_review_statistics(
         return ()
     since_ms = at_ms - WINDOW_DAYS * 86_400_000
     tables = snapshot.tables
-    end_position = last_block_position(snapshot.as_of.height)
+    end_position = snapshot.last_position
     waits = tables.waits.c
     cases = CASES.c
 

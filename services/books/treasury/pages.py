@@ -17,7 +17,6 @@ from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.unknown_entries import EntryStatus
@@ -379,7 +378,7 @@ def _load_blocked_minor(snapshot: ReadSnapshot, viewer: Viewer, account: bytes, 
 
 def _has_ever_sent_funds(snapshot: ReadSnapshot, account: int, code: str) -> bool:
     """Return whether any amount of an asset has ever left the account."""
-    end = last_block_position(snapshot.as_of.height)
+    end = snapshot.last_position
     return (
         fetch_running_totals(snapshot, account, lookup_asset_number(snapshot, code), end).out_minor
         > 0

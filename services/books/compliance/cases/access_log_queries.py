@@ -20,7 +20,7 @@ from tallystick.services.books.database.store.access_log import (
 from tallystick.services.books.database.store.case_tables import ACCESS_LOG, CASE_EVENTS, HEADS
 from tallystick.services.books.database.store.fraud_dispositions import viewer_institution
 from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
-from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.vault import Vault
 
@@ -93,8 +93,7 @@ def list_access_entries(
     connection: Connection, vault: Vault, institution: int, filters: AccessQuery
 ) -> PageOfAccessLog:
     """Return one page of an institution's log."""
-    if not 1 <= filters.limit <= LIMIT_MAX:
-        raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
+    check_page_size(filters.limit)
     log = ACCESS_LOG.c
     query = select(ACCESS_LOG).where(log.institution == institution)
     if filters.user:

@@ -44,12 +44,12 @@ from tallystick.services.books.compliance.cases.views import (
 from tallystick.services.books.compliance.holds.queries import load_payments_at
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset, IndexedPayment
+from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
+from tallystick.services.books.queries.limit_findings import make_amount_formatter
 from tallystick.services.books.queries.name_lookup import bank_name
 from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.queries.receipt_redaction import redact_receipt
-from tallystick.services.books.queries.rejection_advice import format_money
 
 FLOW_RECEIPTS_MAX: Final = 500
 """Maximum number of receipts for the money flow, in addition to those of the alerts."""
@@ -164,7 +164,8 @@ def _iter_summary_lines(
     for event in case.timeline:
         heading = f"  {_format_timestamp(event.time_ms)}  {EVENT_NAMES[event.kind]}"
         if isinstance(event, LedgerEvent):
-            amount = f" {_format_amount(event.amount_minor, event.asset)}" if event.asset else ""
+            format_minor = make_amount_formatter(event.asset)
+            amount = f" {format_minor(event.amount_minor)}" if event.asset else ""
             yield f"{heading}:{amount} at ledger position {event.place}"
             continue
         author = "" if event.author is None else f" by {event.author}"
@@ -198,13 +199,9 @@ def _iter_alert_details(alert: AlertView) -> Iterator[str]:
 
 def _iter_payment_lines(alert: AlertView) -> Iterator[str]:
     if (payment := alert.payment) and payment.asset and payment.asked_minor is not None:
-        amount = _format_amount(payment.asked_minor, payment.asset)
+        amount = make_amount_formatter(payment.asset)(payment.asked_minor)
         note = " (as instructed; the receipt proves its rejection)" if payment.is_marker else ""
         yield f"    Payment of {amount}{note}: {receipt_path(str(payment.place))}"
-
-
-def _format_amount(amount_minor: int, asset: Asset) -> str:
-    return f"{format_money(amount_minor, asset.exponent)} {asset.code}"
 
 
 def _format_event_value(event: CaseEvent) -> str:

@@ -33,7 +33,7 @@ from tallystick.services.books.compliance.cases.store import (
     create_case,
 )
 from tallystick.services.books.compliance.fraud_alerts.queries import load_fraud_alerts_at
-from tallystick.services.books.database.cursor import decode_position, last_block_position
+from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.case_tables import CASES, HEADS, OPERATOR
@@ -126,7 +126,7 @@ def _read_new_fraud_score_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert]
     rows = snapshot.connection.execute(
         select(position, NOTICES.c.bank)
         .where(NOTICES.c.is_high == true(), position > after_position)
-        .where(position <= last_block_position(snapshot.as_of.height))
+        .where(position <= snapshot.last_position)
         .order_by(position)
         .limit(BATCH_SIZE)
     ).all()

@@ -22,6 +22,7 @@ from tallystick.services.books.compliance.screening.tables import BLOCKED
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.name_lookup import load_assets_by_code
+from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.person_keys import batched
 
@@ -72,7 +73,6 @@ def list_ledger_events(
         query = select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(batch))
         references.update(snapshot.connection.scalars(query))
     table = snapshot.tables.controls.restrictions
-    blocks = snapshot.tables.blocks.c
     changes_query = select(table).filter_by(bank=bank, by_authority=False)
     rows = [
         row
@@ -87,10 +87,8 @@ def list_ledger_events(
         if (change := _describe_change(snapshot, row, blocked_amounts)) is not None:
             position = decode_position(row.position)
             kind, code, amount_minor = change
-            time_ms = snapshot.connection.scalar(
-                select(blocks.time_ms).where(blocks.height == position.height)
-            )
-            events.append(LedgerEvent(kind, time_ms or 0, position, assets.get(code), amount_minor))
+            time_ms = get_block_time_ms(snapshot, position.height)
+            events.append(LedgerEvent(kind, time_ms, position, assets.get(code), amount_minor))
     return tuple(events)
 
 

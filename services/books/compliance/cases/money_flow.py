@@ -9,7 +9,7 @@ from sqlalchemy import ColumnElement, or_, select
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.compliance.cases.views import AssetFlow, Counterparty, MoneyFlow
-from tallystick.services.books.database.cursor import first_block_position, last_block_position
+from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENTS
 from tallystick.services.books.database.tables import id_suffix
@@ -21,7 +21,7 @@ from tallystick.services.books.queries.index_ranges import (
 )
 from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
 from tallystick.services.books.queries.payee_names import attach_payee_names
-from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.periods import find_first_position_from, find_height_at
 from tallystick.services.personal_data.person_keys import batched
 
 ENTRIES_MAX: Final = 5_000
@@ -113,7 +113,7 @@ def _load_settled_entries(
     entries = snapshot.tables.entries.c
     payments = snapshot.tables.payments.c
     from_ms, to_ms = period_ms
-    first_position = first_block_position(find_height_at(snapshot, from_ms - 1) + 1)
+    first_position = find_first_position_from(snapshot, from_ms)
     last_position = last_block_position(min(find_height_at(snapshot, to_ms), snapshot.as_of.height))
     query = (
         select(snapshot.tables.entries, payments.amount_minor.label("asked_minor"))
@@ -157,7 +157,7 @@ def _load_gateway_entries(
         .where(payments.status == int(Status.SETTLED), payments.amount_minor.is_not(None))
     )
     for suffixes in batched({id_suffix(payment_id) for payment_id, _ in senders}):
-        first_position = first_block_position(find_height_at(snapshot, from_ms - 1) + 1)
+        first_position = find_first_position_from(snapshot, from_ms)
         last_position = last_block_position(find_height_at(snapshot, to_ms))
         for row in snapshot.connection.execute(query.where(payments.id_end.in_(suffixes))):
             if (row.id, row.account) in senders and first_position <= row.position <= last_position:

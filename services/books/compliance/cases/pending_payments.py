@@ -20,6 +20,7 @@ from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
+from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.personal_data.person_keys import batched
 
 CLEARED_MARGIN_MS: Final = 60_000
@@ -200,9 +201,7 @@ def _select_hit_accounts(snapshot: ReadSnapshot, bank: int) -> Any:
 
 
 def _was_pending_by(snapshot: ReadSnapshot, position: int, time_ms: int) -> bool:
-    blocks = snapshot.tables.blocks.c
-    query = select(blocks.time_ms).where(blocks.height == decode_position(position).height)
-    return bool((snapshot.connection.scalar(query) or 0) <= time_ms)
+    return get_block_time_ms(snapshot, decode_position(position).height) <= time_ms
 
 
 def _build_payment(rows: Sequence[Row[Any]]) -> BankPayment:

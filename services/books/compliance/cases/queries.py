@@ -6,7 +6,7 @@ include it.
 
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -44,15 +44,15 @@ from tallystick.services.books.compliance.cases.views import (
     CaseSummary,
     CustomerAccount,
 )
-from tallystick.services.books.compliance.holds.queries import load_payments_at
+from tallystick.services.books.compliance.holds.queries import load_final_outcomes, load_payments_at
 from tallystick.services.books.compliance.screening.hits import HitState, load_hits
 from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.database.view_models import IndexedPayment, Party
+from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.queries.account_history import read_balances
-from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.books.queries.message_details import (
     attach_gateway_messages,
     replace_placeholders,
@@ -114,8 +114,7 @@ def list_customer_accounts(snapshot: ReadSnapshot, account: bytes) -> tuple[byte
 
 def list_cases(snapshot: ReadSnapshot, officer: Officer, query: CaseQuery, now_ms: int) -> CaseList:
     """Return one page of the bank's cases. Raises `Refused(BAD_REQUEST)` for an invalid query."""
-    if not 1 <= query.limit <= LIMIT_MAX:
-        raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
+    check_page_size(query.limit)
     cases = CASES.c
     by_deadline = query.state in ("open", "overdue")
     statement = select(CASES).where(
@@ -282,22 +281,12 @@ def build_alert_views(
         # An alert's payment can be a rejection marker, whose own amount is a placeholder.
         detailed = attach_gateway_messages(snapshot, officer.viewer, list(payments.values()))
         payments = dict(zip(payments, map(replace_placeholders, detailed), strict=True))
-    end_positions = {
-        position: payment.hold_outcome.ended.position
-        for position, payment in payments.items()
-        if payment.hold_outcome and payment.hold_outcome.ended
-    }
-    final_payments = load_payments_at(snapshot, officer.viewer, set(end_positions.values()))
+    final_payments = load_final_outcomes(snapshot, officer.viewer, payments)
     vault = require_present(snapshot.vault, "cases require the vault")
     alert_details = [
         stored_details or _ERASED_DETAILS for stored_details in decrypt_alert_details(vault, rows)
     ]
     states = load_hit_states(snapshot.connection, vault, officer.bank, alert_details)
-
-    def get_final_payment(position: int | None) -> IndexedPayment | None:
-        if position is None or position not in end_positions:
-            return None
-        return final_payments.get(end_positions[position])
 
     return tuple(
         AlertView(
@@ -310,7 +299,7 @@ def build_alert_views(
             side=None if row.side is None else AlertSide(row.side),
             details=details,
             payment=None if position is None else payments.get(position),
-            ended=get_final_payment(position),
+            ended=None if position is None else final_payments.get(position),
             hit_state=states.get(details.hit),
         )
         for row, position, details in zip(rows, positions, alert_details, strict=True)
@@ -357,11 +346,7 @@ def build_event_views(snapshot: ReadSnapshot, rows: Sequence[Row[Any]]) -> tuple
 
 def find_pseudonyms(vault: Vault | None, user: str) -> list[str]:
     """Return the pseudonyms under which a user name may be stored."""
-    return (
-        []
-        if vault is None
-        else [format_pseudonym(person_id) for person_id in vault.find_people(USER + user)]
-    )
+    return [] if vault is None else list(map(format_pseudonym, vault.find_people(USER + user)))
 
 
 def _build_filter_conditions(
@@ -398,17 +383,13 @@ def _build_filter_conditions(
 
 def _load_parties(
     snapshot: ReadSnapshot, officer: Officer, accounts: Sequence[bytes]
-) -> dict[bytes, Party]:
+) -> Mapping[bytes, Party]:
     """Return these accounts in order, with the names from the bank's directory."""
     known_parties = load_parties_by_account(snapshot, accounts)
-    parties_by_index = {
-        index: known_parties.get(account, Party(account, None, ""))
-        for index, account in enumerate(accounts)
+    parties = {
+        account: known_parties.get(account, Party(account, None, "")) for account in accounts
     }
-    return {
-        party.account: party
-        for party in attach_payee_names(snapshot, officer.viewer, parties_by_index).values()
-    }
+    return attach_payee_names(snapshot, officer.viewer, parties)
 
 
 def _find_payment_position(snapshot: ReadSnapshot, row: Row[Any]) -> int | None:

@@ -49,12 +49,8 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     PAYMENT,
     TRANSFER,
 )
-from tallystick.services.books.index.projection.writer_cache import LOOKUP_BATCH
-from tallystick.services.books.queries.active_limits import (
-    get_current_limits,
-    last_position,
-    list_asset_codes,
-)
+from tallystick.services.books.index.projection.writer_cache import iter_lookup_batches
+from tallystick.services.books.queries.active_limits import get_current_limits, list_asset_codes
 from tallystick.services.books.queries.filter_sql import build_visibility_conditions
 from tallystick.services.books.queries.index_ranges import payment_index_range, settled_condition
 from tallystick.services.books.queries.name_lookup import (
@@ -253,8 +249,7 @@ def _validate_replay_request(
     for limit_set in change.limit_sets:
         for row in limit_set.rows:
             if error := find_row_error(row):
-                message = f"The change has an invalid limit row: {error}."
-                raise bad_request_error(message)
+                raise bad_request_error(f"The change has an invalid limit row: {error}.")
     return bank
 
 
@@ -283,7 +278,7 @@ def _load_past_legs(
 ) -> tuple[list[Any], int]:
     """Return the visible legs that reached the limit rows, oldest first, and their first block."""
     payments = snapshot.tables.payments.c
-    end_position = last_position(snapshot)
+    end_position = snapshot.last_position
     period_query = select(payments.position).where(
         payments.position.between(first_block_position(first_height), end_position)
     )
@@ -352,8 +347,8 @@ class _PastLedger:
             links, links.c.account == accounts_table.c.account
         )
         numbers = sorted({number for row in rows for number in (row.payer, row.payee)})
-        for start in range(0, len(numbers), LOOKUP_BATCH):
-            in_batch = accounts_table.c.number.in_(numbers[start : start + LOOKUP_BATCH])
+        for batch_numbers in iter_lookup_batches(numbers):
+            in_batch = accounts_table.c.number.in_(batch_numbers)
             batch = snapshot.connection.execute(query.where(in_batch)).all()
             customers = {account_row.customer for account_row in batch} - {None}
             linked_rows = snapshot.connection.execute(query.where(links.c.customer.in_(customers)))

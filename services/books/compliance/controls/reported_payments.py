@@ -15,7 +15,6 @@ from tallystick.services.books.database.unknown_entries import (
 )
 from tallystick.services.books.database.view_models import IndexedPayment, Page
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
-from tallystick.services.books.queries.active_limits import last_position
 from tallystick.services.books.queries.index_ranges import bank_condition
 from tallystick.services.books.queries.versions import ControlQuery
 
@@ -34,7 +33,7 @@ def list_reported_payments(
     if not viewer.can_see_controls(ControlDetail.HIDDEN_ROWS, viewer.bank):
         return Page((), snapshot.as_of, None)
     payments = snapshot.tables.payments.c
-    end_position = last_position(snapshot)
+    end_position = snapshot.last_position
     if query.before is not None:
         end_position = min(end_position, query.before.position - 1)
     bank = query.bank if viewer.everything else viewer.bank

@@ -9,6 +9,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.fraud_alerts.queries import require_fraud_alert
 from tallystick.services.books.compliance.fraud_alerts.views import Verdict
 from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.books.database.officer import get_user_name
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.access_log import (
     Access,
@@ -55,8 +56,7 @@ async def record_disposition(
             "with read:own or read:all.",
         )
     alert = await books.run_query(require_fraud_alert, viewer, position)
-    _, _, unprefixed_name = viewer.name.partition(":")
-    author = unprefixed_name or viewer.name
+    author = get_user_name(viewer)
     disposition = DispositionRecord(alert.payment.place.position, institution, is_fraud)
     author_pseudonym = await asyncio.to_thread(pseudonymize_subject, books.keys, author)
     subject = f"payment {alert.payment.place}: {'fraud' if is_fraud else 'not fraud'}"

@@ -13,20 +13,15 @@ import msgspec
 from sqlalchemy import ColumnElement, Connection, and_, func, or_, select, true
 
 from tallystick.network.proofs.receipts import Cause
-from tallystick.network.wire.errors import Refused, bad_request_error
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.fraud_alerts.views import (
     FraudAlertView,
     FraudServiceStatus,
     Verdict,
 )
-from tallystick.services.books.compliance.holds.queries import load_payments_at
-from tallystick.services.books.database.cursor import (
-    LedgerPosition,
-    decode_position,
-    first_block_position,
-    last_block_position,
-)
+from tallystick.services.books.compliance.holds.queries import load_final_outcomes, load_payments_at
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.fraud_dispositions import (
     has_fraud_tables,
@@ -42,12 +37,16 @@ from tallystick.services.books.database.store.fraud_tables import (
     Reason,
 )
 from tallystick.services.books.database.view_models import IndexedPayment, Page
-from tallystick.services.books.database.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
-from tallystick.services.books.queries.filters import LIMIT_MAX
+from tallystick.services.books.database.visibility import PaymentDetail, Viewer
+from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.books.queries.payments import get_payment
-from tallystick.services.books.queries.periods import find_height_at, get_block_time_ms
-from tallystick.services.books.queries.row_mapping import AnyRow
+from tallystick.services.books.queries.periods import (
+    find_first_position_from,
+    find_last_position_before,
+    get_block_time_ms,
+)
+from tallystick.services.books.queries.row_mapping import AnyRow, get_visible_details
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 
 REASONS_MAX: Final = 5
@@ -92,8 +91,7 @@ def query_fraud_alerts(
     snapshot: ReadSnapshot, viewer: Viewer, alert_query: FraudAlertQuery
 ) -> Page[FraudAlertView]:
     """Return one page of the high-score fraud alerts that the viewer may see."""
-    if not 1 <= alert_query.limit <= LIMIT_MAX:
-        raise bad_request_error(f"limit must be between 1 and {LIMIT_MAX}.")
+    check_page_size(alert_query.limit)
     if not _can_read_fraud_alerts(snapshot, viewer):
         return Page((), snapshot.as_of, None)
     position = NOTICES.c.position
@@ -231,17 +229,13 @@ def _can_read_fraud_alerts(snapshot: ReadSnapshot, viewer: Viewer) -> bool:
 
 def _find_position_range(snapshot: ReadSnapshot, query: FraudAlertQuery) -> tuple[int, int]:
     """Return the first and last ledger positions that the query can match."""
-    first = (
-        0
-        if query.from_ms is None
-        else first_block_position(find_height_at(snapshot, query.from_ms - 1) + 1)
-    )
-    upper_bounds = [last_block_position(snapshot.as_of.height)]
+    first = 0 if query.from_ms is None else find_first_position_from(snapshot, query.from_ms)
+    last = snapshot.last_position
     if query.to_ms is not None:
-        upper_bounds.append(last_block_position(find_height_at(snapshot, query.to_ms - 1)))
+        last = min(last, find_last_position_before(snapshot, query.to_ms))
     if query.before is not None:
-        upper_bounds.append(query.before.position - 1)
-    return first, min(upper_bounds)
+        last = min(last, query.before.position - 1)
+    return first, last
 
 
 def _high_score_conditions(viewer: Viewer) -> list[ColumnElement[bool]]:
@@ -270,16 +264,9 @@ def _iter_alert_views(
 
     Visibility is derived from the payment, not from the row's `bank` column.
     """
-    positions = {
-        row.position for row in rows if row.position <= last_block_position(snapshot.as_of.height)
-    }
+    positions = {row.position for row in rows if row.position <= snapshot.last_position}
     payments = load_payments_at(snapshot, viewer, positions)
-    end_positions = {
-        start_position: held_payment.hold_outcome.ended.position
-        for start_position, held_payment in payments.items()
-        if held_payment.hold_outcome is not None and held_payment.hold_outcome.ended is not None
-    }
-    final_payments = load_payments_at(snapshot, viewer, set(end_positions.values()))
+    final_payments = load_final_outcomes(snapshot, viewer, payments)
     dispositions = _load_dispositions(snapshot, positions)
     earlier_dispositions = _load_earlier_dispositions(
         snapshot, {position for position, _ in dispositions}
@@ -292,10 +279,9 @@ def _iter_alert_views(
         own_key = (row.position, viewer_institution(viewer))
         bank_key = (row.position, bank)
         bank_history = earlier_dispositions.get(bank_key, ())
-        end_position = end_positions.get(row.position)
         yield FraudAlertView(
             payment=payment,
-            ended=None if end_position is None else final_payments.get(end_position),
+            ended=final_payments.get(row.position),
             score=row.score,
             is_high=row.is_high,
             model=row.model,
@@ -307,20 +293,8 @@ def _iter_alert_views(
         )
 
 
-def _can_see_alert(viewer: Viewer, known_payment: IndexedPayment) -> bool:
-    payee = (
-        (None, None)
-        if known_payment.payee is None
-        else (known_payment.payee.account, known_payment.payee.participant)
-    )
-    return (
-        PaymentDetail.NOTICE
-        in VISIBLE_DETAILS[
-            viewer.get_payment_relationship(
-                known_payment.payer.account, known_payment.payer.participant, *payee
-            )
-        ]
-    )
+def _can_see_alert(viewer: Viewer, payment: IndexedPayment) -> bool:
+    return PaymentDetail.NOTICE in get_visible_details(viewer, payment.payer, payment.payee)
 
 
 def _format_reasons(

@@ -14,7 +14,7 @@ from sqlalchemy import ColumnElement, and_, func, or_, select
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.wire.errors import Refused, bad_request_error
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import (
     LedgerPosition,
@@ -32,9 +32,10 @@ from tallystick.services.books.database.view_models import (
     ReviewDecision,
     TypicalActivity,
 )
-from tallystick.services.books.database.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
+from tallystick.services.books.database.visibility import PaymentDetail, Viewer
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 from tallystick.services.books.index.projection.writer_cache import NO_ASSET
+from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.books.queries.index_ranges import (
     bank_condition,
     entry_join_condition,
@@ -49,11 +50,16 @@ from tallystick.services.books.queries.name_lookup import (
     parties_by_number,
 )
 from tallystick.services.books.queries.payee_names import attach_payee_names
+from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.queries.reserved_funds import (
     held_for_review_condition,
     review_case_condition,
 )
-from tallystick.services.books.queries.row_mapping import AnyRow, build_payments
+from tallystick.services.books.queries.row_mapping import (
+    AnyRow,
+    build_payments,
+    get_visible_details,
+)
 
 CASES_MAX: Final = 200
 """Maximum number of held payments per page."""
@@ -73,7 +79,7 @@ def query_held_payments(
 ) -> CasePage:
     """Return one page of held payments, oldest first."""
     waits = snapshot.tables.waits.c
-    end = last_block_position(snapshot.as_of.height)
+    end = snapshot.last_position
     is_still_held = and_(waits.position <= end, or_(waits.ended.is_(None), waits.ended > end))
     return _read_hold_page(snapshot, viewer, is_still_held, limit, after, with_activity=True)
 
@@ -87,7 +93,7 @@ def list_ended_holds(
     after: LedgerPosition | None = None,
 ) -> CasePage:
     """Return one page of the holds that ended in an inclusive block range, oldest hold first."""
-    end_position = min(last_block_position(last_height), last_block_position(snapshot.as_of.height))
+    end_position = min(last_block_position(last_height), snapshot.last_position)
     ended_in_range = snapshot.tables.waits.c.ended.between(
         first_block_position(first_height), end_position
     )
@@ -120,8 +126,7 @@ def _read_hold_page(
     after: LedgerPosition | None,
     with_activity: bool,
 ) -> CasePage:
-    if not 1 <= limit <= CASES_MAX:
-        raise bad_request_error(f"limit must be between 1 and {CASES_MAX}.")
+    check_page_size(limit, CASES_MAX)
     position = snapshot.tables.waits.c.position
     holds_query = select(snapshot.tables.waits).where(
         condition, review_case_condition(snapshot), _visible_holds_condition(snapshot, viewer)
@@ -141,7 +146,7 @@ def _build_review_cases(
     snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[Any], with_activity: bool
 ) -> tuple[Case, ...]:
     """Convert rows of held payments into review cases, with the details that the viewer may see."""
-    end_position = last_block_position(snapshot.as_of.height)
+    end_position = snapshot.last_position
     positions = {row.position for row in rows} | {row.ended for row in rows if row.ended}
     legs = load_legs_at(snapshot, viewer, positions)
     payments = {position: position_legs[0] for position, position_legs in legs.items()}
@@ -155,14 +160,8 @@ def _build_review_cases(
         if payment is None:
             continue
         has_ended = row.ended is not None and row.ended <= end_position
-        payee = payment.payee
-        side = viewer.get_payment_relationship(
-            payment.payer.account,
-            payment.payer.participant,
-            None if payee is None else payee.account,
-            None if payee is None else payee.participant,
-        )
-        can_review = PaymentDetail.FINDINGS in VISIBLE_DETAILS[side]
+        visible_details = get_visible_details(viewer, payment.payer, payment.payee)
+        can_review = PaymentDetail.FINDINGS in visible_details
         typical_activity = None
         if can_review and with_activity:
             typical_activity = _summarize_typical_activity(snapshot, row)
@@ -202,6 +201,19 @@ def load_payments_at(
     }
 
 
+def load_final_outcomes(
+    snapshot: ReadSnapshot, viewer: Viewer, payments: Mapping[int, IndexedPayment]
+) -> dict[int, IndexedPayment]:
+    """Return the visible final outcome of each payment whose hold has ended, under the same key."""
+    ends = {
+        key: payment.hold_outcome.ended.position
+        for key, payment in payments.items()
+        if payment.hold_outcome and payment.hold_outcome.ended
+    }
+    outcomes = load_payments_at(snapshot, viewer, set(ends.values()))
+    return {key: outcomes[end] for key, end in ends.items() if end in outcomes}
+
+
 def load_legs_at(
     snapshot: ReadSnapshot, viewer: Viewer, positions: set[int]
 ) -> Mapping[int, Sequence[IndexedPayment]]:
@@ -231,7 +243,7 @@ def load_review_decisions(
         return {}
     payments = snapshot.tables.payments.c
     blocks = snapshot.tables.blocks.c
-    end_position = last_block_position(snapshot.as_of.height)
+    end_position = snapshot.last_position
     reviewer_rows = snapshot.connection.execute(
         select(payments.position, payments.payer).where(payments.position.in_(sorted(positions)))
     )
@@ -261,12 +273,10 @@ def _summarize_typical_activity(snapshot: ReadSnapshot, hold: Any) -> TypicalAct
     entries = snapshot.tables.entries.c
     payments = snapshot.tables.payments.c
     blocks = snapshot.tables.blocks.c
-    held_at_ms = snapshot.connection.scalar(
-        select(blocks.time_ms).where(blocks.height == decode_position(hold.position).height)
-    )
+    held_at_ms = get_block_time_ms(snapshot, decode_position(hold.position).height)
     first_block_query = (
         select(blocks.height)
-        .where(blocks.time_ms >= (held_at_ms or 0) - TYPICAL_ACTIVITY_DAYS * DAY_MS)
+        .where(blocks.time_ms >= held_at_ms - TYPICAL_ACTIVITY_DAYS * DAY_MS)
         .order_by(blocks.time_ms)
         .limit(1)
     )
@@ -330,7 +340,7 @@ def _load_later_payments(
     entries = snapshot.tables.entries.c
     payments = snapshot.tables.payments.c
     waits = snapshot.tables.waits.c
-    end_position = last_block_position(snapshot.as_of.height)
+    end_position = snapshot.last_position
     base_query = select(payments.position, payments.payee, payments.amount_minor, payments.status)
     settled_query = base_query.join_from(
         snapshot.tables.entries, snapshot.tables.payments, entry_join_condition(snapshot)

@@ -9,7 +9,6 @@ from sqlalchemy import select
 
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
-from tallystick.services.books.queries.active_limits import last_position
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +26,7 @@ def find_customer(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> Cus
     links = snapshot.tables.controls.customers.c
     link = snapshot.connection.execute(
         select(links.bank, links.customer).where(
-            links.account == account, links.position <= last_position(snapshot)
+            links.account == account, links.position <= snapshot.last_position
         )
     ).one_or_none()
     if link is None:
@@ -46,7 +45,7 @@ def list_linked_accounts(
     conditions = (
         links.bank == bank,
         links.customer == pseudonym,
-        links.position <= last_position(snapshot),
+        links.position <= snapshot.last_position,
     )
     query = select(links.account).where(*conditions).order_by(links.position, links.account)
     return tuple(snapshot.connection.scalars(query))

@@ -100,7 +100,7 @@ def name_accounts(
     """Return the name of each account's bank, with that of its holder if the viewer knows it."""
     terms = Terms.of(snapshot.genesis)
     parties = load_parties_by_account(snapshot, accounts)
-    named_parties = attach_payee_names(snapshot, viewer, dict(enumerate(parties.values())))
+    named_parties = attach_payee_names(snapshot, viewer, parties)
     return {party.account: _format_party(party, terms) for party in named_parties.values()}
 
 

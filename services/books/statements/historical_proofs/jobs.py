@@ -14,7 +14,6 @@ from sqlalchemy import (
     String,
     Table,
     delete,
-    func,
     insert,
     select,
     update,
@@ -74,16 +73,13 @@ def add_proof_job(connection: Connection, account: bytes, first: int, last: int)
     """
     existing_job = find_proof_job(connection, account, first, last)
     if existing_job is not None:
-        if not existing_job.is_open and existing_job.error_message:
+        if existing_job.error_message:
             # Report a failed job once, and remove it so that the next request retries.
             connection.execute(delete(PROOF_JOBS).where(*_job_conditions(existing_job)))
         return existing_job
     if is_following_feed(connection):
         return ProofJob(account, first, last, error_message=NOT_ON_FEED_MESSAGE)
-    pending_count_query = select(func.count()).where(
-        PROOF_JOBS.c.reached < PROOF_JOBS.c.last, PROOF_JOBS.c.why.is_(None)
-    )
-    if (connection.scalar(pending_count_query) or 0) >= OPEN_MAX:
+    if len(list_pending_proof_jobs(connection)) >= OPEN_MAX:
         raise Refused(
             RejectReason.QUOTA_SPENT,
             f"Proofs for {OPEN_MAX} statements are already being generated. Try again later.",
@@ -133,11 +129,7 @@ def fail_proof_jobs(connection: Connection, jobs: list[ProofJob], message: str) 
 
 def _job_conditions(job: ProofJob) -> tuple[ColumnElement[bool], ...]:
     columns = PROOF_JOBS.c
-    return (
-        columns.account == job.account,
-        columns.first == job.first,
-        columns.last == job.last,
-    )
+    return columns.account == job.account, columns.first == job.first, columns.last == job.last
 
 
 def _job_from_row(row: Row[Any]) -> ProofJob:

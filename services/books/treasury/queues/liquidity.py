@@ -16,11 +16,10 @@ from zoneinfo import ZoneInfo
 from tallystick.contracts.queues.netting import STEPS_PER_PAYMENT, Obligation, choose_payments
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import bad_request_error
-from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
-from tallystick.network.wire.ids import ParticipantId
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Party, Point, Totals
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.queries.bank_accounts import derive_root_account
 from tallystick.services.books.queries.business_dates import (
     BusinessPeriod,
     get_business_period,
@@ -165,8 +164,7 @@ def get_bank_liquidity(
     rows = (
         load_unpaused_rows(snapshot, asset) if bank_rows and snapshot.shard is None else bank_rows
     )
-    chain = chain_of(genesis_hash(snapshot.genesis))
-    root_account = account_id(chain, ParticipantId(bank), 0)
+    root_account = derive_root_account(snapshot.genesis, bank)
     holder = get_bank_role_holders(snapshot, viewer, bank).get(SETTLEMENT_ACCOUNT)
     settlement_accounts = [] if holder is None else [holder.account]
     payers = [row.payer for row in bank_rows]
@@ -181,12 +179,9 @@ def get_bank_liquidity(
         party = parties[account]
         account_number = lookup_account_number(snapshot, account)
         turnover = compute_turnover(snapshot, account_number, totals, *heights)
-        has_duration = period.begin_ms < period.end_ms
-        curve = (
-            fetch_period_balance_curve(snapshot, viewer, account, asset, period)
-            if has_duration
-            else ()
-        )
+        curve: tuple[Point, ...] = ()
+        if period.begin_ms < period.end_ms:
+            curve = fetch_period_balance_curve(snapshot, viewer, account, asset, period)
         needs = (
             _compute_queue_funding_needs(account, rows, funds, snapshot) if day == today else None
         )

@@ -19,11 +19,7 @@ from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Priority
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.database.cursor import (
-    LedgerPosition,
-    decode_position,
-    last_block_position,
-)
+from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.payment_messages import PaymentMessage
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
@@ -160,7 +156,7 @@ def load_funds(
 ) -> dict[bytes, Funds]:
     """Return each account's balance and the effect of its restrictions. Checks no access."""
     asset_id = lookup_asset_number(snapshot, asset)
-    end_position = last_block_position(snapshot.as_of.height)
+    end_position = snapshot.last_position
     banks = load_bank_history(snapshot).banks
     suspended_banks = {bank for bank in banks if banks[bank].entry.flags & BankFlag.SUSPENDED}
     parties = load_parties_by_account(snapshot, accounts) if suspended_banks else {}

@@ -28,6 +28,7 @@ from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.queries.account_history import history
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.payments import get_payment
+from tallystick.services.books.statements.periods import StatementPeriod
 from tallystick.services.books.statements.rows import COLUMNS, StatementHead, iter_statement_rows
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
@@ -168,7 +169,8 @@ async def test_statements_continue_past_unknown_entry(unknown_entry: Scenario) -
     async def lines():
         yield page.lines
 
-    head = StatementHead(unknown_entry.bob.account, 1, page.as_of.height, (), page.as_of)
+    period = StatementPeriod(1, page.as_of.height)
+    head = StatementHead(unknown_entry.bob.account, period, (), page.as_of, {})
     status_column = [column.name for column in COLUMNS].index("status")
     statuses = [
         row[status_column] async for rows in iter_statement_rows(head, lines()) for row in rows
