@@ -5,7 +5,7 @@ the expected network.
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.network_check import check_network
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.db.connections import Database
 from tallystick.services.relay.event_reader import EventBatch, EventFilter, read_events_after
@@ -33,14 +33,10 @@ class BooksSource:
     async def latest_block(self) -> AsOf:
         """Return the latest block in the books database."""
         await self._check_network_once()
-        return await self._books.run_query(_get_latest_block)
+        return await self._books.run_query(lambda snapshot: snapshot.as_of)
 
     async def _check_network_once(self) -> None:
         """Check, on first use, that the database belongs to the expected network."""
         if not self._is_network_checked:
             await self._database.read(check_network, self._books.genesis)
             self._is_network_checked = True
-
-
-def _get_latest_block(snapshot: ReadSnapshot) -> AsOf:
-    return snapshot.as_of

@@ -96,11 +96,9 @@ def iter_table_chunks(
     table: Table, export_format: str, zone: ZoneInfo, style: CsvStyle = PLAIN
 ) -> Chunks:
     """Return an iterator over the chunks of a table's file in the format `export_format`."""
-    return (
-        _stream_workbook(table, zone)
-        if export_format == "xlsx"
-        else _stream_csv(table, zone, style)
-    )
+    if export_format == "xlsx":
+        return _stream_workbook(table, zone)
+    return _stream_csv(table, zone, style)
 
 
 async def _stream_csv(table: Table, zone: ZoneInfo, style: CsvStyle) -> AsyncIterator[str]:

@@ -14,7 +14,6 @@ from prometheus_client import CollectorRegistry
 from tallystick.common.background_tasks import cancel_and_wait, start_background_task
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import APPOINTMENT
-from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import (
@@ -44,6 +43,7 @@ from tallystick.services.books.app.api import (
 )
 from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.app.pages import register_pages
+from tallystick.services.books.app.reader import load_network
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.web3_route import ETHEREUM
 from tallystick.services.books.backup.key_reconciliation import (
@@ -72,7 +72,6 @@ from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest2
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.request_ids import request_id
 from tallystick.wallet.verification.network_follower import reload_network
@@ -122,7 +121,7 @@ async def build_books_server(
 
     Raises `OperationalError` naming any file that cannot be used.
     """
-    network = await _load_network(config, config_path)
+    network = await asyncio.to_thread(load_network, config, config_path)
     genesis = network.genesis
     vault = open_vault(config, config_path)
     await _prepare_storage(config, database, genesis, vault)
@@ -177,13 +176,6 @@ async def build_books_server(
     return BooksServer(server, vault, config.api_host, config.api_port)
 
 
-async def _load_network(config: BooksConfig, config_path: Path) -> NetworkFile:
-    try:
-        return await asyncio.to_thread(NetworkFile.load, config.network)
-    except BadFile as error:
-        raise OperationalError(f"{config_path}: network: {error}") from None
-
-
 async def _prepare_storage(
     config: BooksConfig, database: Database, genesis: Genesis, vault: Vault
 ) -> None:
@@ -212,44 +204,35 @@ class PaymentSubmitter:
 
     async def verify_payee_credential(self, badge: PayeeCredential, token: str) -> None:
         """Verify a payee credential. Bank keys fetched from the nodes are cached for all users."""
-        async with Wallet(reload_network(self.network), token=token) as wallet:
+        async with self._open_wallet(token) as wallet:
             wallet.badges.remembered = self.root_keys
             await wallet.badges.check(badge, KEYS_TIMEOUT_S)
 
     async def verify_split(self, request: PaymentRequest2, token: str) -> None:
         """Verify that a current key of the payee signed a request's split."""
-        async with Wallet(reload_network(self.network), token=token) as wallet:
+        async with self._open_wallet(token) as wallet:
             await check_split_signer(wallet.endpoints, wallet.checker, request, KEYS_TIMEOUT_S)
 
     async def reviewers(self, bank: int, token: str) -> tuple[bytes, ...]:
         """Return the accounts of the bank's appointed reviewers."""
-        async with (
-            Wallet(reload_network(self.network), token=token) as wallet,
-            asyncio.timeout(REVIEWERS_TIMEOUT_S),
-        ):
+        async with self._open_wallet(token) as wallet, asyncio.timeout(REVIEWERS_TIMEOUT_S):
             record = await wallet.reader.record(f"appointed/{bank}")
         return () if record.value is None else APPOINTMENT.decode(record.value).deciders
 
     async def account_keys(self, account: bytes, token: str) -> AccountKeys:
         """Return an account's current keys and threshold."""
-        async with (
-            Wallet(reload_network(self.network), token=token) as wallet,
-            asyncio.timeout(KEYS_TIMEOUT_S),
-        ):
+        async with self._open_wallet(token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
             balance = await wallet.balance(AccountId(account))
         return AccountKeys(tuple(sorted(balance.keys)), balance.threshold)
 
     async def signatures_required(self, transaction: Transaction, token: str) -> int:
         """Return how many signatures the ledger now requires for a transaction."""
-        async with (
-            Wallet(reload_network(self.network), token=token) as wallet,
-            asyncio.timeout(KEYS_TIMEOUT_S),
-        ):
+        async with self._open_wallet(token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
             return await wallet.signatures_required(transaction)
 
     async def send_many(self, transactions: Sequence[Signed], token: str) -> int:
         """Submit transactions in bulk, and return the height of the latest receipt, or 0."""
-        async with Wallet(reload_network(self.network), token=token) as wallet:
+        async with self._open_wallet(token) as wallet:
             results = await wallet.submit_many(
                 transactions,
                 sent_before=frozenset(range(len(transactions))),
@@ -281,3 +264,6 @@ class PaymentSubmitter:
                     return await wallet.send_idempotent(signed, PAYMENT_TIMEOUT_S)
                 outcome = await wallet.send(signed, timeout_s=PAYMENT_TIMEOUT_S)
                 return await wallet.find_original_outcome(transaction, outcome)
+
+    def _open_wallet(self, token: str) -> Wallet:
+        return Wallet(reload_network(self.network), token=token)

@@ -27,11 +27,16 @@ def open_books_reader(config: BooksConfig, source: Path) -> Books:
     The database connects on first use, and the caller must close it. Raises `OperationalError` if
     the network file or the database URL is invalid.
     """
+    genesis = load_network(config, source).genesis
+    return Books(open_books(config, source), genesis)
+
+
+def load_network(config: BooksConfig, source: Path) -> NetworkFile:
+    """Load the network file that `source` (books.toml) names, or raise `OperationalError`."""
     try:
-        genesis = NetworkFile.load(config.network).genesis
+        return NetworkFile.load(config.network)
     except BadFile as error:
         raise OperationalError(f"{source}: network: {error}") from None
-    return Books(open_books(config, source), genesis)
 
 
 async def retry_until_success(

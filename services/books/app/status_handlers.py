@@ -130,16 +130,6 @@ def register_disk_gauge(registry: CollectorRegistry, database: Database) -> None
 GAUGES: web.AppKey[BooksGauges] = web.AppKey("books_gauges", BooksGauges)
 
 
-def _read_as_of(snapshot: ReadSnapshot) -> view_models.AsOf:
-    return snapshot.as_of
-
-
-def _read_status(
-    snapshot: ReadSnapshot, viewer: Viewer
-) -> tuple[view_models.AsOf, tuple[view_models.OpenAlert, ...]]:
-    return snapshot.as_of, list_open_alerts(snapshot, viewer)
-
-
 def _list_banks_in_recovery(snapshot: ReadSnapshot) -> list[str]:
     """Return the names of this database's banks whose root keys are about to be replaced."""
     return [
@@ -177,7 +167,9 @@ async def get_status(request: web.Request) -> schemas.Status:
     """Get the service's status: height, lag and alerts."""
     deps = request.app[BOOKS]
     viewer = get_viewer(request)
-    as_of, alerts = await deps.books.run_query(_read_status, viewer)
+    as_of, alerts = await deps.books.run_query(
+        lambda snapshot: (snapshot.as_of, list_open_alerts(snapshot, viewer))
+    )
     genesis = deps.books.genesis
     not_ready_reasons = find_not_ready_reasons(as_of, deps.now_ms(), deps.ready_lag_ms)
     network_hash = genesis_hash(genesis)
@@ -221,7 +213,7 @@ async def report_readiness(
     blocks: list[view_models.AsOf] = []
 
     async def read_latest_block() -> None:
-        blocks.append(await books.run_query(_read_as_of))
+        blocks.append(await books.run_query(lambda snapshot: snapshot.as_of))
 
     if causes := await run_check(read_latest_block()):
         return build_readiness_response(request, causes, lag_ms=None)

@@ -12,7 +12,6 @@ from prometheus_client import CollectorRegistry
 
 from tallystick.common.address import HostPort
 from tallystick.common.background_tasks import cancel_and_wait
-from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.version import installed_version
@@ -32,14 +31,13 @@ from tallystick.services.books.app.api import (
 )
 from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import load_network
 from tallystick.services.books.app.web3_server import make_app
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.db.connections import Database
-from tallystick.wallet.errors import BadFile
-from tallystick.wallet.transport.network_file import NetworkFile
 
 
 class Web3Server:
@@ -52,10 +50,7 @@ class Web3Server:
 
         Raises `OperationalError` naming any file that cannot be used.
         """
-        try:
-            network = NetworkFile.load(config.network)
-        except BadFile as error:
-            raise OperationalError(f"{source}: network: {error}") from None
+        network = load_network(config, source)
         genesis = network.genesis
         registry = CollectorRegistry()
         books = Books(database, genesis, network=network)

@@ -98,7 +98,7 @@ async def show_worklist_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the compliance worklist for the selected day (today by default)."""
     day = page_request.day
     cursors = Cursors(*map(page_request.position_parameter, Cursors._fields))
-    banks = await page_request.pages.books.load_banks()
+    banks = await page_request.books.load_banks()
     filters, errors = parse_blocked_filters(page_request.request.query, banks)
     as_of, worklist = await page_request.run_query_for_day(
         day, load_worklist, day, page_request.now_ms, cursors, filters

@@ -2,12 +2,11 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from datetime import date, timedelta
+from datetime import timedelta
 from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.date_periods import parse_period
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -78,8 +77,8 @@ class Statement:
 @PAGES.add("GET /accounts/{account}/history")
 async def show_history_page(page_request: PageRequest) -> web.StreamResponse:
     """Render an account's history with the requested filters, newest first."""
-    account = parse_account(page_request.request.match_info["account"])
-    banks = await page_request.pages.books.load_banks()
+    account = page_request.path_account
+    banks = await page_request.books.load_banks()
     assets = await page_request.run_query(list_asset_codes)
     filters = parse_list_filters(page_request.request.query, banks, page_request.pages.zone, assets)
     page = await page_request.run_query(history, account, filters.query)
@@ -103,12 +102,12 @@ async def download_statement(page_request: PageRequest) -> web.StreamResponse:
 @PAGES.add("GET /accounts/{account}/statement")
 async def show_statement_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the statement for a day, month or year, in ledger order. Defaults to yesterday."""
-    account = parse_account(page_request.request.match_info["account"])
+    account = page_request.path_account
     zone = page_request.pages.zone
-    today = zone.day_containing(page_request.now_ms).date
+    today = page_request.today.date
     period = page_request.query_parameter("period") or (today - timedelta(days=1)).isoformat()
     assets = await page_request.run_query(list_asset_codes)
-    banks = await page_request.pages.books.load_banks()
+    banks = await page_request.books.load_banks()
     filters = parse_list_filters(page_request.request.query, banks, zone, assets)
     statement = await page_request.run_query(load_statement, account, period, zone, filters)
     begin, end = parse_period(period)
@@ -157,12 +156,4 @@ def adjacent_period(period: str, direction: int) -> str:
     """
     begin, end = parse_period(period)
     adjacent_day = end if direction > 0 else begin - timedelta(days=1)
-    return _format_period(adjacent_day, len(period))
-
-
-def _format_period(day: date, length: int) -> str:
-    """Format a date as a year (`2026`), a month (`2026-12`) or a day (`2026-12-22`).
-
-    `length` is the number of characters in the result.
-    """
-    return day.isoformat()[:length]
+    return adjacent_day.isoformat()[: len(period)]

@@ -46,7 +46,7 @@ class AccountsPageData:
 async def show_accounts_page(page_request: PageRequest) -> web.StreamResponse:
     """Render one page of accounts for the selected day and filters."""
     day = page_request.day
-    banks = await page_request.pages.books.load_banks()
+    banks = await page_request.books.load_banks()
     query, fields, error_message = parse_account_filters(page_request, banks)
     as_of, page_data = await page_request.run_query_for_day(day, load_accounts_page, query)
     await page_request.load_account_names(entry.known.account for entry in page_data.accounts)
@@ -85,7 +85,7 @@ def parse_account_filters(
     asset = fields["asset"].upper()
     fields["asset"] = asset
     min_balance_text = fields["least"]
-    genesis = page_request.pages.books.genesis
+    genesis = page_request.books.genesis
     bank_ids = {str(bank.id): int(bank.id) for bank in banks}
     min_balance_minor = 1
     error_message = ""

@@ -103,20 +103,17 @@ async def download_payments(page_request: PageRequest) -> web.StreamResponse:
         if name not in _EXPORT_PARAMETERS
     }
     assets = await page_request.run_query(list_asset_codes)
-    banks = await page_request.pages.books.load_banks()
+    banks = await page_request.books.load_banks()
     filters = parse_payment_list_filters(query, banks, page_request.pages.zone, assets)
-    return await _send_download(
-        page_request,
-        "payments",
-        Table("Payments", PAYMENT_COLUMNS, _iter_payment_rows(page_request, filters.query)),
-    )
+    rows = _iter_payment_rows(page_request, filters.query)
+    return await _send_download(page_request, "payments", Table("Payments", PAYMENT_COLUMNS, rows))
 
 
 @PAGES.add("GET /accounts/file")
 async def download_accounts(page_request: PageRequest) -> web.StreamResponse:
     """Export all accounts that match the filters, with one row per account and asset."""
     day = page_request.day
-    query, _, _ = parse_account_filters(page_request, await page_request.pages.books.load_banks())
+    query, _, _ = parse_account_filters(page_request, await page_request.books.load_banks())
     rows = _iter_account_rows(page_request, day, replace(query, limit=ACCOUNTS_MAX))
     return await _send_download(
         page_request, f"accounts-{day.date}", Table("Accounts", ACCOUNT_COLUMNS, rows)
@@ -128,11 +125,8 @@ async def download_changes(page_request: PageRequest) -> web.StreamResponse:
     """Export the changes to limits, tiers, assets and roles, newest first."""
     day = page_request.day
     query = replace(parse_change_filters(page_request), limit=CHANGES_MAX)
-    return await _send_download(
-        page_request,
-        "changes",
-        Table("Changes", CHANGE_COLUMNS, _iter_change_rows(page_request, day, query)),
-    )
+    rows = _iter_change_rows(page_request, day, query)
+    return await _send_download(page_request, "changes", Table("Changes", CHANGE_COLUMNS, rows))
 
 
 _EXPORT_PARAMETERS: Final = ("format", "decimal")
@@ -252,8 +246,6 @@ def _build_value_cell(decision: Decision, number: int | None, holder: Party | No
         return None if holder is None else f"{holder.bank} {holder.account.hex()}"
     if number is not None and decision.rule == FRAUD_SCORE:
         return format_score_rule(number)
-    return (
-        number
-        if number is None or decision.asset is None
-        else Amount(number, decision.asset.exponent)
-    )
+    if number is None or decision.asset is None:
+        return number
+    return Amount(number, decision.asset.exponent)

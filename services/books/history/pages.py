@@ -65,7 +65,7 @@ PAGES: Final = PageTable()
 async def show_payments_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the filtered list of payments, newest first."""
     assets = await page_request.run_query(list_asset_codes)
-    banks = await page_request.pages.books.load_banks()
+    banks = await page_request.books.load_banks()
     query, zone = page_request.request.query, page_request.pages.zone
     filters = parse_payment_list_filters(query, banks, zone, assets)
     page = await page_request.run_query(list_current_payments, filters.query)

@@ -2,7 +2,7 @@
 response is read from one database snapshot.
 """
 
-from dataclasses import replace
+from dataclasses import asdict, replace
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -90,13 +90,7 @@ async def list_accounts(request: web.Request) -> schemas.Accounts:
     )
     return schemas.Accounts.model_construct(
         accounts=[
-            schemas.Account(
-                account=account.account.hex(),
-                participant=account.participant,
-                bank=account.bank,
-                serial=account.serial,
-                tier=account.tier,
-            )
+            schemas.Account.model_validate(asdict(account) | {"account": account.account.hex()})
             for account in accounts
         ],
         next=accounts[-1].account.hex() if len(accounts) == limit else None,

@@ -249,28 +249,23 @@ def _iter_amount_queries(
     amounts_by_asset = {
         code: parse_possible_amounts(text, code, decimals) for code, decimals in exponents.items()
     }
+
+    def build_query(amount_minor: int, asset: str | None = None) -> PaymentQuery:
+        return PaymentQuery(
+            amount_min=amount_minor, amount_max=amount_minor, asset=asset, limit=GROUP_SIZE_MAX
+        )
+
+    candidates = [
+        (code, amount) for code, amounts in amounts_by_asset.items() for amount in amounts
+    ]
     has_currency = any(character.isalpha() or character in "€£$¥" for character in text)
     if has_currency:
-        for code, amounts in amounts_by_asset.items():
-            for amount_minor in amounts:
-                query = PaymentQuery(
-                    amount_min=amount_minor,
-                    amount_max=amount_minor,
-                    asset=code,
-                    limit=GROUP_SIZE_MAX,
-                )
-                yield f"Matching amount in {code}", query, exponents[code]
+        for code, amount_minor in candidates:
+            yield f"Matching amount in {code}", build_query(amount_minor, code), exponents[code]
     else:
-        candidates = {
-            (exponents[code], amount_minor)
-            for code, asset_amounts in amounts_by_asset.items()
-            for amount_minor in asset_amounts
-        }
-        for exponent, amount_minor in sorted(candidates, reverse=True):
-            query = PaymentQuery(
-                amount_min=amount_minor, amount_max=amount_minor, limit=GROUP_SIZE_MAX
-            )
-            yield "Matching amount", query, exponent
+        scaled_amounts = {(exponents[code], amount_minor) for code, amount_minor in candidates}
+        for exponent, amount_minor in sorted(scaled_amounts, reverse=True):
+            yield "Matching amount", build_query(amount_minor), exponent
 
 
 def _normalize_name(text: str) -> str:

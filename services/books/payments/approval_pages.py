@@ -11,9 +11,8 @@ import structlog
 from aiohttp import web
 
 from tallystick.network.proofs.payment_refs import get_payment_reference
-from tallystick.network.wire.errors import Refused, bad_field_error
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_int_param
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -35,6 +34,7 @@ from tallystick.services.books.payments.form import SUBMITTER, save_reference
 from tallystick.services.books.payments.signed_actions import can_submit_transactions
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
+    decode_form_transaction,
     read_submit_form,
     recover_signer,
 )
@@ -92,10 +92,7 @@ async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
     """Store a transaction with the preparer's signature, and redirect to its approval."""
     form = await read_submit_form(page_request)
     actions = build_actions(page_request)
-    try:
-        draft = decode(bytes.fromhex(form.get("transaction", "")))
-    except ValueError:
-        raise bad_field_error("The form data is invalid.") from None
+    draft = decode_form_transaction(form)
     signer = recover_signer(form.get("signature", ""), actions.digester.digest(draft))
     view = await actions.prepare(draft, *signer, form.get("payee_credential", ""))
     await save_reference(page_request, draft, form.get("reference", ""))
@@ -200,7 +197,7 @@ def _describe_approvals(
 def build_actions(page_request: PageRequest) -> ApprovalActions:
     """Return the actions of the signed-in user."""
     return ApprovalActions(
-        page_request.pages.books,
+        page_request.books,
         page_request.request.app.get(SIGNING_RULES),
         page_request.viewer,
         page_request.identity.token,

@@ -35,9 +35,11 @@ from tallystick.services.books.payments.approvals.queries import (
     get_batch,
 )
 from tallystick.services.books.payments.form import SUBMITTER, load_payment_form_options
-from tallystick.services.books.payments.signed_actions import can_submit_transactions
+from tallystick.services.books.payments.signed_actions import (
+    can_submit_transactions,
+    load_network_terms,
+)
 from tallystick.services.books.people.payee_directory import resolve_payee
-from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.web.browser_signatures import read_submit_form, recover_signer
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.page_table import PageTable
@@ -88,7 +90,7 @@ async def review_file(page_request: PageRequest) -> web.StreamResponse:
         return await _render_upload_form(page_request, form, ["Choose a file."])
     options = batches.FileOptions(upload.filename, again=True, new_payments="new" in form)
     actions = build_actions(page_request)
-    terms = page_request.terms.with_assets(await page_request.run_query(list_asset_codes))
+    terms = await load_network_terms(page_request)
     try:
         payer = parse_account(form.get("payer", ""))
         content, zone = await asyncio.to_thread(upload.file.read), page_request.pages.zone

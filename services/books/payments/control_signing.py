@@ -12,13 +12,13 @@ import structlog
 from aiohttp import web
 
 from tallystick.network.wire.errors import Refused, bad_field_error
-from tallystick.network.wire.genesis import account_id
-from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, ManageQueue, Resolve, Restrict, Seize
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.payments.form import SUBMITTER
+from tallystick.services.books.payments.signed_actions import can_submit_transactions
+from tallystick.services.books.queries.bank_accounts import derive_root_account
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
@@ -46,8 +46,7 @@ PAGES: Final = PageTable(signs=True)
 
 def can_sign(page_request: PageRequest) -> bool:
     """Return whether the user can submit transactions for a bank."""
-    is_bank = page_request.viewer.bank is not None and not page_request.viewer.everything
-    return is_bank and bool(page_request.identity.token) and SUBMITTER in page_request.request.app
+    return page_request.viewer.bank is not None and can_submit_transactions(page_request)
 
 
 async def list_signers(page_request: PageRequest) -> tuple[bytes, ...]:
@@ -55,7 +54,7 @@ async def list_signers(page_request: PageRequest) -> tuple[bytes, ...]:
     bank = page_request.viewer.bank
     if bank is None or not can_sign(page_request):
         return ()
-    root_account = account_id(page_request.terms.chain, ParticipantId(bank), 0)
+    root_account = derive_root_account(page_request.books.genesis, bank)
     return await fetch_reviewers(page_request, bank, root_account) or (root_account,)
 
 

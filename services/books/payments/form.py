@@ -258,12 +258,9 @@ async def submit_payment(page_request: PageRequest) -> web.StreamResponse:
         with attach_payee_credential(_read_payee_credential(form_data)):
             submitter = page_request.request.app[SUBMITTER]
             outcome = await submitter.send(signed_payment, page_request.identity.token)
-    except OutcomeUnknown as unknown_error:
-        return _render_outcome_unknown(
-            page_request, form_input, transfer, form_data, unknown_error.message
-        )
     except WalletError as error:
-        if "again" in form_data:  # the first submission may have been accepted
+        # After "Check again", the first submission may have been accepted.
+        if isinstance(error, OutcomeUnknown) or "again" in form_data:
             return _render_outcome_unknown(
                 page_request, form_input, transfer, form_data, error.message
             )
@@ -327,7 +324,7 @@ async def save_reference(page_request: PageRequest, transfer: Transaction, refer
     try:
         await page_request.run_query(require_readable_account, transfer.account)
         references = [((bytes(transfer.account), bytes(transfer.id)), reference)]
-        books = page_request.pages.books
+        books = page_request.books
         await books.database.write_durably(
             payment_references.store_references, books.keys, references, page_request.now_ms
         )

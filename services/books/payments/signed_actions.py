@@ -127,13 +127,10 @@ async def submit_signed_action(page_request: PageRequest) -> web.StreamResponse:
         outcome = await page_request.request.app[SUBMITTER].send(
             signed_action, page_request.identity.token
         )
-    except OutcomeUnknown as unknown_error:
-        return _render_unconfirmed_action(page_request, draft.id, form, unknown_error.message)
     except WalletError as error:
         # After "Check again", the first submission may have been accepted.
-        return _render_unconfirmed_action(
-            page_request, draft.id, form, error.message, is_refused="again" not in form
-        )
+        is_refused = not isinstance(error, OutcomeUnknown) and "again" not in form
+        return _render_unconfirmed_action(page_request, draft.id, form, error.message, is_refused)
     except Exception:  # the transaction may have been sent despite the error
         log.exception("unexpected error while submitting a transaction")
         reason = "An internal error occurred; see the books service's log."

@@ -90,7 +90,7 @@ async def remove_payee(page_request: PageRequest) -> web.StreamResponse:
     if len(payee_id) != 32 or not set(payee_id) <= set("0123456789abcdef"):
         raise bad_request_error("The payee ID is invalid.")
     await payee_directory.remove_payee(
-        page_request.pages.books,
+        page_request.books,
         page_request.viewer,
         bytes.fromhex(payee_id),
         page_request.now_ms,
@@ -115,7 +115,7 @@ _LABELS: Final = {
 async def _store_payees(
     page_request: PageRequest, entries: Sequence[Mapping[str, str]], form: dict[str, str]
 ) -> AddPayeesResult:
-    books, viewer = page_request.pages.books, page_request.viewer
+    books, viewer = page_request.books, page_request.viewer
     return await payee_directory.add_payees(
         books,
         viewer,

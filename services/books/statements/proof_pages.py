@@ -6,7 +6,6 @@ from typing import Final
 
 from aiohttp import hdrs, web
 
-from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.statement_file import statement_to_bytes
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.access_log import AccessAction
@@ -45,7 +44,7 @@ class ProofStatus:
 @PAGES.add("GET /accounts/{account}/statement/proofs")
 async def show_proofs_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the status of a period's proofs: ready, in progress or not yet requested."""
-    account = parse_account(page_request.request.match_info["account"])
+    account = page_request.path_account
     period = page_request.query_parameter("period")
     as_of, proofs = await page_request.run_query(_load_proof_status, account, period, page_request)
     path = f"/accounts/{account.hex()}/statement"
@@ -74,11 +73,11 @@ def _load_proof_status(
 @PAGES.add("POST /accounts/{account}/statement/proofs")
 async def request_proofs(page_request: PageRequest) -> web.StreamResponse:
     """Queue proof generation for the period, then redirect to the status page."""
-    account = parse_account(page_request.request.match_info["account"])
+    account = page_request.path_account
     period = page_request.query_parameter("period")
     await page_request.read_form()
     _, status = await page_request.run_query(_load_proof_status, account, period, page_request)
-    database = page_request.pages.books.database
+    database = page_request.books.database
     job = await database.write_durably(add_proof_job, account, status.first, status.last)
     if job.error_message:  # the user has seen the earlier failure, so retry
         await database.write_durably(add_proof_job, account, status.first, status.last)
@@ -88,12 +87,12 @@ async def request_proofs(page_request: PageRequest) -> web.StreamResponse:
 @PAGES.add("GET /accounts/{account}/statement/proven", log=AccessAction.EXPORT)
 async def download_proven_statement(page_request: PageRequest) -> web.StreamResponse:
     """Send the statement with its proofs as a download."""
-    account = parse_account(page_request.request.match_info["account"])
+    account = page_request.path_account
     period = page_request.query_parameter("period")
     _, status = await page_request.run_query(_load_proof_status, account, period, page_request)
     with page_request.request.app[PROOF_LIMITER].reserve(page_request.viewer.name, 1):
         statement = await build_proven_statement(
-            page_request.pages.books, page_request.viewer, account, status.first, status.last
+            page_request.books, page_request.viewer, account, status.first, status.last
         )
     disposition = f'attachment; filename="statement-{account.hex()[:12]}-{period}-proven.json"'
     return web.Response(

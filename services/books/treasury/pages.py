@@ -14,7 +14,6 @@ from zoneinfo import ZoneInfo
 from aiohttp import web
 
 from tallystick.common.time_units import DAY_MS
-from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.markers import MarkerFilter
@@ -187,9 +186,7 @@ async def show_treasury_page(page_request: PageRequest) -> web.StreamResponse:
 @PAGES.add("GET /accounts/{account}")
 async def show_account_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the treasury page for the account in the URL, if the user may see it."""
-    return await _render_treasury_page(
-        page_request, parse_account(page_request.request.match_info["account"])
-    )
+    return await _render_treasury_page(page_request, page_request.path_account)
 
 
 async def _render_treasury_page(

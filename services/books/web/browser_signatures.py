@@ -60,6 +60,14 @@ def _signing_domain(page_request: PageRequest) -> Domain:
     return Domain(terms.chain, terms.genesis_hash)
 
 
+def decode_form_transaction(form: dict[str, str]) -> Transaction:
+    """Decode a form's unsigned transaction. Raise `Refused` if it is malformed."""
+    try:
+        return decode(bytes.fromhex(form.get("transaction", "")))
+    except ValueError:
+        raise bad_field_error("The form data is invalid.") from None
+
+
 def decode_signed_transaction(
     page_request: PageRequest, form: dict[str, str], expected_type: type[T] | tuple[type[T], ...]
 ) -> tuple[T, Signed]:
@@ -70,10 +78,7 @@ def decode_signed_transaction(
     """
     signature = form.get("signature", "")
     _require_signature(signature)
-    try:
-        draft = decode(bytes.fromhex(form.get("transaction", "")))
-    except ValueError:
-        raise bad_field_error("The form data is invalid.") from None
+    draft = decode_form_transaction(form)
     if not isinstance(draft, expected_type):
         raise bad_field_error("The signed transaction is of the wrong type.")
     digester = Digester(_signing_domain(page_request))

@@ -144,12 +144,8 @@ def _provider_logout_url(request: web.Request) -> str:
     identity = pages.sessions.get_identity(request, pages.now_ms())
     if pages.issuers is None or identity is None or not identity.issuer:
         return ""
-    id_token = (
-        pages.sessions.decrypt_cookie(
-            OIDC_HINT_COOKIE, request.cookies.get(OIDC_HINT_COOKIE, ""), str
-        )
-        or ""
-    )
+    hint_cookie = request.cookies.get(OIDC_HINT_COOKIE, "")
+    id_token = pages.sessions.decrypt_cookie(OIDC_HINT_COOKIE, hint_cookie, str) or ""
     return pages.issuers.logout_url(identity, id_token, f"https://{request.host}/sign-in")
 
 

@@ -44,9 +44,8 @@ class TokenSignIn:
         self._tokens, self._to_viewer = tokens, to_viewer
 
     def identify(self, credential: str) -> Identity:
-        token = "".join(
-            credential.replace("\ufeff", "").split()
-        )  # strip line breaks added by email, and a byte order mark
+        # Strip the line breaks that email adds, and a byte order mark.
+        token = "".join(credential.replace("\ufeff", "").split())
         if token[:6].lower() == "bearer":
             token = token[6:]
         if not token or self._tokens is None:

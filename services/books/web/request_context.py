@@ -12,7 +12,9 @@ from urllib.parse import urlencode
 import structlog
 from aiohttp import hdrs, web
 
+from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import OperationalError, Refused, bad_request_error
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import RETRY_AFTER_S
 from tallystick.server.http.middleware import MIDDLEWARE, get_path_pattern
@@ -81,6 +83,15 @@ class PageRequest:
     def viewer(self) -> Viewer:
         return self.identity.viewer
 
+    @property
+    def books(self) -> Books:
+        return self.pages.books
+
+    @property
+    def path_account(self) -> AccountId:
+        """The account in the request's path. Raises `Refused` if it is malformed."""
+        return parse_account(self.request.match_info["account"])
+
     def query_parameter(self, name: str) -> str:
         """Return the query parameter `name` without surrounding whitespace, or "" if it is
         absent.
@@ -120,7 +131,7 @@ class PageRequest:
     @property
     def terms(self) -> Terms:
         """The network's terms, without the assets that were added after genesis."""
-        return Terms.of(self.pages.books.genesis)
+        return Terms.of(self.books.genesis)
 
     @property
     def today(self) -> Day:
@@ -163,7 +174,7 @@ class PageRequest:
             day_snapshot = snapshot_as_of(with_payee_names(snapshot), day.to_ms)
             return snapshot.as_of, query(day_snapshot, self.viewer, *args, **kwargs)
 
-        return await self.pages.books.run_query(run)
+        return await self.books.run_query(run)
 
     async def run_query(
         self,
@@ -180,7 +191,7 @@ class PageRequest:
         def run(snapshot: ReadSnapshot) -> T:
             return query(with_payee_names(snapshot), self.viewer, *args, **kwargs)
 
-        return await self.pages.books.run_query(run)
+        return await self.books.run_query(run)
 
     async def load_payment_hits(self, digest: bytes) -> Sequence[object]:
         """Return the uncleared sanctions hits on a pending payment that the user may see."""
@@ -200,7 +211,7 @@ class PageRequest:
         values |= {"today": self.today.date, "is_today": is_today} | (
             {} if is_today else {"poll": None}
         )
-        values["gaps"] = self.pages.books.gaps
+        values["gaps"] = self.books.gaps
         values["account_names"] = self.request.get(_ACCOUNT_NAMES, {})
         return self.pages.renderer.render_page(
             self.request, template, self.now_ms, self.identity, as_of, status, **values

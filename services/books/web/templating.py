@@ -277,7 +277,7 @@ def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
     if viewer.staff_bank is not None or (viewer.is_customer and identity.token):
         tabs.append(Tab("/approvals", "Approvals"))
     tabs.append(Tab("/accounts", "Accounts"))
-    if viewer.bank is not None and not viewer.everything:
+    if viewer.staff_bank is not None:
         tabs.append(Tab("/payees", "Payees"))
     if identity.token:
         tabs.append(Tab("/pay", "Pay"))

@@ -19,49 +19,8 @@ BYTE_ORDER_MARK: Final = "\ufeff"
 """Without it, Excel reads Zürich as ZÃ¼rich."""
 
 _DECIMAL_COMMA_LANGUAGES: Final = frozenset(
-    [
-        "az",
-        "be",
-        "bg",
-        "ca",
-        "cs",
-        "da",
-        "de",
-        "el",
-        "es",
-        "et",
-        "eu",
-        "fi",
-        "fr",
-        "gl",
-        "hr",
-        "hu",
-        "hy",
-        "id",
-        "is",
-        "it",
-        "ka",
-        "kk",
-        "lt",
-        "lv",
-        "mk",
-        "nb",
-        "nl",
-        "nn",
-        "no",
-        "pl",
-        "pt",
-        "ro",
-        "ru",
-        "sk",
-        "sl",
-        "sq",
-        "sr",
-        "sv",
-        "tr",
-        "uk",
-        "vi",
-    ]
+    "az be bg ca cs da de el es et eu fi fr gl hr hu hy id is it ka kk lt lv mk nb nl nn "  # noqa: SIM905
+    "no pl pt ro ru sk sl sq sr sv tr uk vi".split()
 )
 """Languages whose countries mostly use a decimal comma, as in 1.250,75."""
 _DECIMAL_POINT_COUNTRIES: Final = frozenset(

@@ -40,7 +40,7 @@ async def show_access_log_page(page_request: PageRequest) -> web.StreamResponse:
     institution = require_log_institution(
         page_request.viewer, compliance=page_request.identity.compliance
     )
-    books = page_request.pages.books
+    books = page_request.books
     fields = get_nonempty_fields(page_request, "user", "action", "from", "to")
     query = parse_access_query(
         fields | get_nonempty_fields(page_request, "cursor"), parse_selected_period(page_request)

@@ -86,14 +86,8 @@ async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamRes
             )
         if action == "plan":
             accounts = await _parse_seizure_accounts(page_request, form)
-            await plan_seizure(
-                page_request.pages.books,
-                officer,
-                case_number,
-                blocked_amount,
-                accounts,
-                page_request.now_ms,
-            )
+            books, now_ms = page_request.books, page_request.now_ms
+            await plan_seizure(books, officer, case_number, blocked_amount, accounts, now_ms)
             return redirect(_page_path(case_number))
     except Refused as error:
         return await _render_amounts_page(page_request, error.detail, form)

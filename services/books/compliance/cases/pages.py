@@ -69,7 +69,7 @@ async def create_case(page_request: PageRequest) -> web.StreamResponse:
     try:
         account = parse_account_param(form.get("account", "").strip(), "The account")
         number = await open_case(
-            page_request.pages.books, officer, account, form.get("text", ""), page_request.now_ms
+            page_request.books, officer, account, form.get("text", ""), page_request.now_ms
         )
     except Refused as error:
         if error.reason not in (*_INPUT_ERRORS, RejectReason.FOREIGN_ACCOUNT):
@@ -94,9 +94,7 @@ async def update_case(page_request: PageRequest) -> web.StreamResponse:
     number = parse_case_number(page_request.request.match_info["number"])
     try:
         case_change = _parse_case_change(page_request, officer, form)
-        await change_case(
-            page_request.pages.books, officer, number, case_change, page_request.now_ms
-        )
+        await change_case(page_request.books, officer, number, case_change, page_request.now_ms)
     except Refused as error:
         if error.reason not in (*_INPUT_ERRORS, RejectReason.FORBIDDEN):
             raise
@@ -147,7 +145,7 @@ async def _render_list_page(
     query = parse_case_query(
         fields | get_nonempty_fields(page_request, "cursor"), parse_selected_period(page_request)
     )
-    await file_alerts(page_request.pages.books, page_request.now_ms, batches_max=1)
+    await file_alerts(page_request.books, page_request.now_ms, batches_max=1)
     page = await page_request.run_query(
         lambda snapshot, _: list_cases(snapshot, officer, query, page_request.now_ms)
     )

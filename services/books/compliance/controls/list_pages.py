@@ -41,7 +41,7 @@ async def show_limits_page(page_request: PageRequest) -> web.StreamResponse:
     _, load_page = _LIMIT_VIEWS[view]
     page = await page_request.run_query(load_page, query)
     views = {name: label for name, (label, _) in _LIMIT_VIEWS.items()}
-    banks = {bank.id: bank.name for bank in await page_request.pages.books.load_banks()}
+    banks = {bank.id: bank.name for bank in await page_request.books.load_banks()}
     return page_request.render_page(
         "limit_rows.html", page.as_of, page=page, view=view, views=views, banks=banks
     )
@@ -88,6 +88,6 @@ async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamRe
 async def _parse_control_query(page_request: PageRequest, detail: ControlDetail) -> ControlQuery:
     if not page_request.viewer.can_see_controls(detail, page_request.viewer.bank):
         raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
-    banks = await page_request.pages.books.load_banks()
+    banks = await page_request.books.load_banks()
     bank = {str(bank.id): int(bank.id) for bank in banks}.get(page_request.query_parameter("bank"))
     return ControlQuery(bank=bank, before=page_request.position_parameter("before"))

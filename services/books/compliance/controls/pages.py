@@ -79,7 +79,7 @@ class AccountControls:
 @PAGES.add("GET /accounts/{account}/controls")
 async def show_account_controls_page(page_request: PageRequest) -> web.StreamResponse:
     """Render the controls of the account in the URL."""
-    account = parse_account(page_request.request.match_info["account"])
+    account = page_request.path_account
     controls = await run_query(
         page_request.request, _load_account_controls, page_request.viewer, account
     )
@@ -112,7 +112,7 @@ async def show_account_controls_page(page_request: PageRequest) -> web.StreamRes
 async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
     """Build the `Restrict` for the pressed button, and render the page on which it is signed."""
     form = await control_signing.read_bank_form(page_request)
-    account = parse_account(page_request.request.match_info["account"])
+    account = page_request.path_account
     controls = await page_request.run_query(_load_account_controls, account)
     flags_to_add = flags_to_lift = control_builder.NO_FLAGS
     if form.get("action") in ACTIONS:

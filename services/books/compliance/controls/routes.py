@@ -140,13 +140,9 @@ async def get_customer(request: web.Request) -> documents.Customer:
     def load_customer(snapshot: ReadSnapshot, viewer: Viewer) -> documents.Customer:
         require_readable_account(snapshot, viewer, account)
         customer = find_customer(snapshot, viewer, account)
-        account_ids = customer.accounts if customer else (account,)
-        accounts = [account_id.hex() for account_id in account_ids]
-        return documents.Customer(
-            customer=None if customer is None else customer.pseudonym.hex(),
-            accounts=accounts,
-            as_of=snapshot.as_of,
-        )
+        accounts = customer.accounts if customer else (account,)
+        pseudonym = customer.pseudonym if customer else None
+        return build_document(documents.Customer, snapshot, customer=pseudonym, accounts=accounts)
 
     return await run_query(request, load_customer, get_viewer(request))
 
@@ -209,8 +205,7 @@ def _decode_change(text: str) -> ChangePolicy:
     if isinstance(change, Change):
         return ChangePolicy(**asdict(change), for_bank=False, limit_sets=())
     if not isinstance(change, ChangePolicy):
-        detail = "change must be an encoded Change or ChangePolicy, in hex."
-        raise bad_request_error(detail)
+        raise bad_request_error("change must be an encoded Change or ChangePolicy, in hex.")
     return change
 
 

@@ -113,7 +113,7 @@ async def save_user_disposition(
     `position` is the payment's ledger position. See `record_disposition`.
     """
     await record_disposition(
-        page_request.pages.books,
+        page_request.books,
         page_request.viewer,
         position,
         page_request.now_ms,

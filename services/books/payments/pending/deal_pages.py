@@ -95,18 +95,13 @@ async def review_deal(page_request: PageRequest) -> web.StreamResponse:
         return await _render_form(page_request, form, error.detail)
     legs = await page_request.run_query(resolve_instruction_legs, draft)
     committed_side = await page_request.run_query(_find_committed_side, deal)
-    differences = (
-        () if committed_side is None else compare_deal_terms(committed_side.instruction, draft)
-    )
     payers = {leg.payer.account: leg.payer for leg in legs}
-    hits = (
-        ()
-        if committed_side is None
-        else await page_request.load_payment_hits(committed_side.digest)
-    )
+    hits: Sequence[object] = ()
     difference_rows = []
     if committed_side is not None:
+        hits = await page_request.load_payment_hits(committed_side.digest)
         del payers[committed_side.payer.account]
+        differences = compare_deal_terms(committed_side.instruction, draft)
         difference_rows = describe_differences(page_request, committed_side, differences)
     return page_request.render_page(
         "deal.html",
@@ -140,13 +135,8 @@ async def prepare_matching_commitment(
     page_request: PageRequest, side: Instruction, account: AccountId, back_url: str
 ) -> web.Response:
     """Render the signing page for exactly the terms that the counterparty has committed."""
-    return await _render_commit_page(
-        page_request,
-        deal_from_instruction(side, await load_network_terms(page_request)),
-        side.legs,
-        account,
-        back_url,
-    )
+    deal = deal_from_instruction(side, await load_network_terms(page_request))
+    return await _render_commit_page(page_request, deal, side.legs, account, back_url)
 
 
 def describe_differences(

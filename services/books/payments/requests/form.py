@@ -134,7 +134,7 @@ async def _build_base_request(
 ) -> PaymentRequest:
     """Build a plain payment request. Submitting a recent form again yields the same request."""
     credential = PayeeCredential.read(form.get("badge", ""))
-    get_issuing_bank(await page_request.pages.books.load_banks(), credential.bank)
+    get_issuing_bank(await page_request.books.load_banks(), credential.bank)
     check_payee_credential(credential, page_request.now_ms)
     days = _parse_days(form.get("days", ""), DAYS_MAX, "a validity period")
     asset = terms.known_asset(form.get("asset", ""))

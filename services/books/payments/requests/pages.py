@@ -194,7 +194,7 @@ async def _parse_request(page_request: PageRequest, terms: Terms, text: str) -> 
     This does not verify the payee credential. Call `_verify_payee` before showing or signing any of
     the request.
     """
-    banks = await page_request.pages.books.load_banks()
+    banks = await page_request.books.load_banks()
     request = PaymentRequest.read(text)
     bank = check_request(request, banks, terms.chain, page_request.now_ms).name
     amount_minor = request.amount_minor

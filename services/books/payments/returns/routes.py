@@ -13,7 +13,7 @@ from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, MIN_HEIG
 from tallystick.services.books.api.schemas import AsOf, Minor, Model
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.database.cursor import parse_position
-from tallystick.services.books.payments.returns import queries as returns
+from tallystick.services.books.payments.returns.queries import fetch_return_totals
 
 
 class Returned(Model):
@@ -38,7 +38,7 @@ async def get_returned_amounts(request: web.Request) -> Returned:
     account = parse_path_bytes(request, "account", 20)
     position = parse_position(request.match_info["place"])
     settled_minor, pending_minor, as_of = await run_query(
-        request, returns.fetch_return_totals, get_viewer(request), account, position
+        request, fetch_return_totals, get_viewer(request), account, position
     )
     return Returned(
         settled_minor=str(settled_minor),
