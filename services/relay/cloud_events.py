@@ -55,7 +55,6 @@ ENTRY_FIELDS: Final = (
 
 
 def _define_entry_struct() -> Any:
-    """Return a struct with the `ENTRY_FIELDS` of the books API's history entry."""
     fields = {field.name: field for field in msgspec.structs.fields(Line)}
     first_optional = ENTRY_FIELDS.index("findings")
     required_fields = [(name, fields[name].type) for name in ENTRY_FIELDS[:first_optional]]

@@ -144,7 +144,5 @@ async def run_with_standbys(relay: Relay, lease: Lease, once: bool = False) -> N
 
 
 def _make_process_name() -> str:
-    """Return a unique name for this process that lets an operator identify which relay has taken
-    over.
-    """
+    """Return a unique name from which an operator can tell which relay has taken over."""
     return f"{socket.gethostname()}:{os.getpid()}:{token_hex(4)}"

@@ -150,7 +150,6 @@ async def stream_all_events(request: web.Request) -> web.StreamResponse:
 
 
 async def _stream_events(request: web.Request, account: bytes | None) -> web.StreamResponse:
-    """Serve an event stream for one account, or for all accounts that the caller may read."""
     streams = request.app[STREAMS]
     query = request[QUERY]
     kinds = parse_event_kinds(query.get("events", PAYMENT).split(","))
@@ -279,7 +278,6 @@ class _Subscriber:
         return page.caught_up_height is not None
 
     async def _wait_for_events(self, until_s: float) -> None:
-        """Wait for new events or until the next heartbeat is due."""
         with suppress(TimeoutError):
             async with asyncio.timeout(until_s - time.monotonic()):
                 await self.waiter.wakeup.wait()

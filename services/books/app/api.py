@@ -96,7 +96,6 @@ def make_books_app(
 
 
 async def _run_webhook_worker(app: web.Application) -> AsyncIterator[None]:
-    """Run the webhook delivery worker for the lifetime of the application."""
     deps = app[BOOKS]
     sender = app[user_data.WEBHOOK_SENDER] = WebhookSender(deps.webhooks)
     if not deps.webhooks:

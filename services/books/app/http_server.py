@@ -189,7 +189,6 @@ async def _prepare_storage(
 
 
 async def _run_alert_filing(app: web.Application) -> AsyncIterator[None]:
-    """File new alerts in cases for the lifetime of the application."""
     task = start_background_task(run_alert_filing_loop(app[BOOKS].books), "case filing")
     yield
     await cancel_and_wait(task)

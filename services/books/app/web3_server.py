@@ -156,7 +156,6 @@ async def _handle_websocket(request: web.Request) -> web.StreamResponse:
 
 
 async def _handle_preflight(_: web.Request) -> web.Response:
-    """Respond to a CORS preflight request."""
     return web.Response(status=204)
 
 

@@ -383,7 +383,6 @@ def _define_payment_tables(metadata: MetaData, generation: int) -> tuple[Table, 
 
 
 def _define_governance_tables(metadata: MetaData, generation: int) -> tuple[Table, Table, Table]:
-    """Define the tables of governance changes, tier changes and changes of banks."""
     changes = Table(
         f"changes_{generation}",
         metadata,
@@ -417,7 +416,6 @@ def _define_governance_tables(metadata: MetaData, generation: int) -> tuple[Tabl
 
 
 def _define_pending_payments_table(metadata: MetaData, generation: int) -> Table:
-    """Define the table of current and past pending payments."""
     waits = Table(
         f"waits_{generation}",
         metadata,

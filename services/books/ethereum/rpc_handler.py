@@ -118,9 +118,6 @@ class RpcHandler:
             raise _to_rpc_error(error) from None
 
     def _refresh_assets(self, snapshot: ReadSnapshot) -> None:
-        """Update the server's list of known assets with any that were added to the ledger since the
-        last update.
-        """
         if snapshot.as_of.height > self._assets_height:
             self.assets.register(list_asset_codes(snapshot))
             self._assets_height = snapshot.as_of.height

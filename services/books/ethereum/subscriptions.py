@@ -139,9 +139,7 @@ class _Connection:
         return await self.rpc_handler.handle_message(viewer, body)
 
     async def _handle_subscription_request(self, method: str, params: Any) -> object:
-        """Handle `eth_subscribe` or `eth_unsubscribe` and return the result, which may be an
-        `RpcError`.
-        """
+        """Handle `eth_subscribe` or `eth_unsubscribe`. The result may be an `RpcError`."""
         if method == "eth_unsubscribe":
             requested_id = str(params[0]) if params else ""
             return self.subscriptions.pop(requested_id, None) is not None

@@ -97,9 +97,7 @@ async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
 
 
 def _find_direct_url(text: str) -> str | None:
-    """Return the page URL if `text` is a position such as 48210-17 or an account id, otherwise
-    None.
-    """
+    """Return the page of a position such as 48210-17 or of an account id, if `text` is one."""
     try:
         return f"/payments/{parse_position(text)}"
     except Refused:
@@ -176,7 +174,6 @@ def _add_partial_matches(
     text: str,
     before: LedgerPosition | None,
 ) -> SearchResults:
-    """Extend the search results with payments that match the search text only partially."""
     matches, position = search_partial_matches(snapshot, viewer, text, before, GROUP_SIZE_MAX)
     time_ms = 0 if position is None else get_block_time_ms(snapshot, position.height)
     matches = _keep_latest_outcomes(snapshot, viewer, matches)
@@ -206,9 +203,7 @@ def _has_exponent(payment: IndexedPayment, exponent: int | None) -> bool:
 def _iter_payee_queries(
     snapshot: ReadSnapshot, viewer: Viewer, text: str
 ) -> Iterator[tuple[str, PaymentQuery, None]]:
-    """Yield a query for each payee in the bank's directory that has this name, IBAN or account
-    number.
-    """
+    """Yield a query for each payee in the directory with this name, IBAN or account number."""
     for account, name in find_payee_accounts(snapshot, viewer, text).items():
         yield f"To or from {name}", PaymentQuery(other=account, limit=GROUP_SIZE_MAX), None
 
@@ -216,11 +211,7 @@ def _iter_payee_queries(
 def _iter_search_queries(
     snapshot: ReadSnapshot, text: str, day: Day | None
 ) -> Iterator[tuple[str, PaymentQuery, int | None]]:
-    """Yield a payment query for each possible meaning of the search text: an id or reference, a
-    date, an amount or a bank name.
-
-    Each item is (title, query, decimal places of the amount).
-    """
+    """Yield (title, query, decimal places of the amount) for each meaning of the search text."""
     yield "Matching ID or reference", PaymentQuery(id=text, limit=GROUP_SIZE_MAX), None
     if text.isdigit():  # spreadsheets display 0001 as 1
         for spelling in iter_former_spellings(text):

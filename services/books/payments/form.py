@@ -467,7 +467,6 @@ def _iter_attempt_ids(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:
 
 
 def _is_same_payment(existing: IndexedPayment, transfer: Transfer) -> bool:
-    """Return whether an existing payment has the same payee, asset and amount as a new transfer."""
     existing_details = (
         existing.payee and existing.payee.account,
         existing.asset and existing.asset.code,

@@ -138,10 +138,7 @@ async def _render_payees_page(
     removed: bool = False,
     warnings: Sequence[str] = (),
 ) -> web.Response:
-    """Render the payees page, with either the directory listing or search results.
-
-    If `payees` is given, it contains the results of the search for `text`.
-    """
+    """Render the directory, or `payees` as the results of the search for `text`."""
     show_ended = page_request.query_parameter("ended") == "yes"
     cursor_text = page_request.query_parameter("before")
     has_more = False

@@ -251,9 +251,7 @@ async def remove_payee(
 def _parse_payees(
     payee_fields: Sequence[Mapping[str, str]],
 ) -> tuple[list[tuple[int, Payee]], list[PayeeConflict]]:
-    """Parse the submitted payees. Return the valid ones with their indexes, and the errors for the
-    rest.
-    """
+    """Return the valid payees with their indexes, and the errors for the rest."""
     indexed_payees: list[tuple[int, Payee]] = []
     conflicts: list[PayeeConflict] = []
     for index, fields in enumerate(payee_fields):

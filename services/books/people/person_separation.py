@@ -114,9 +114,7 @@ def _assign_entries_to_people(
     entries: Sequence[Entry],
     parts: Sequence[PersonIdentity],
 ) -> dict[Entry, str]:
-    """Decide which person each payee directory entry belongs to after a separation. Map each entry
-    to one of that person's identifiers.
-    """
+    """Map each directory entry to an identifier of its person after the separation."""
     identifier_by_entry = {}
     for entry in entries:
         entry_identifiers = find_entry_identifiers(entry, subject.identifiers)
@@ -130,11 +128,7 @@ def _assign_entries_to_people(
 
 
 def _find_corrected_identifier(connection: Connection, vault: Vault, entry: Entry) -> str | None:
-    """Find the payee directory entry that was added to correct this one, and return the main
-    identifier of its payee.
-
-    Return None unless there is exactly one such entry.
-    """
+    """Return the payee's main identifier if exactly one entry was added to correct this one."""
     if entry.ended_ms is None:
         return None
     bank = connection.execute(select(PAYEES.c.owner).where(PAYEES.c.id == entry.id)).scalar_one()

@@ -87,7 +87,6 @@ def list_accounts_with_balances(
 def _select_by_balance(
     snapshot: ReadSnapshot, viewer: Viewer, query: AccountQuery, asset: int
 ) -> Select[Any]:
-    """Build the query for the accounts with the largest balances in an asset."""
     accounts, entries = snapshot.tables.accounts.c, snapshot.tables.entries.c
     conditions = _visibility_conditions(snapshot, viewer, query.bank)
     capped_accounts = select(accounts.number).where(*conditions).limit(SORTED_MAX + 1).subquery()

@@ -150,7 +150,6 @@ def build_index_ranges(
 def _counterparty_conditions(
     snapshot: ReadSnapshot, query: PaymentQuery, counterparty_column: ColumnElement[int]
 ) -> list[ColumnElement[bool]]:
-    """Return the SQL conditions for the counterparty filter, or an empty list if it is not set."""
     if query.other is None:
         return []
     if isinstance(query.other, bytes):

@@ -83,7 +83,6 @@ def _list_asset_decisions(snapshot: ReadSnapshot, event: AssetEvent) -> tuple[De
 
 
 def _describe_bank_event(event: BankEvent) -> BankSetting:
-    """Return the setting that an event changed, with its old and new value in words."""
     change = event.transaction
     before, after = event.before, event.after
     name = after.entry.name

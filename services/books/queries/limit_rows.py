@@ -176,7 +176,6 @@ def _filter_conditions(
 def _applicable_sets_condition(
     snapshot: ReadSnapshot, account_ids: Sequence[bytes]
 ) -> ColumnElement[bool]:
-    """Return a SQL condition for the sets that apply to any of these accounts."""
     sets, accounts = snapshot.tables.controls.limit_sets.c, snapshot.tables.accounts.c
     query = select(accounts.participant, tier_expression(snapshot)).where(
         accounts.account.in_(account_ids), accounts.participant.is_not(None)

@@ -64,7 +64,6 @@ def _build_validator_status(
     last_vote: AsOf | None,
     states: Sequence[NodeState],
 ) -> ValidatorStatus:
-    """Build a validator's status from its latest vote and its node's last report."""
     node_state = next((state for state in states if state.node == validator.id), None)
     heights = [state.height for state in states if state.height is not None]
     height = None if node_state is None else node_state.height

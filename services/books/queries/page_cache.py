@@ -207,7 +207,6 @@ def _should_cache_page(
     result: RowPage,
     names: ResolvedNames,
 ) -> bool:
-    """Return whether a page can be cached and is worth caching."""
     cached_at = CachedAt(snapshot.as_of.height, snapshot.as_of.time_ms)
     filled_immediately = not accounts and result.searched_to is None and result.next is not None
     if filled_immediately and not _is_page_final(cached_at, result.next, query):
@@ -284,11 +283,7 @@ def _cache_key(
 def _is_page_final(
     cached_at: CachedAt, next_cursor: LedgerPosition | None, query: PaymentQuery
 ) -> bool:
-    """Return whether a cached page is final, meaning that later blocks cannot add rows to it.
-
-    `cached_at` is the block at which the page was cached, and `next_cursor` is its cursor to the
-    next page.
-    """
+    """Return whether no block after `cached_at` can add rows to a cached page."""
     if not query.newest_first and next_cursor is not None:
         return True
     if query.before is not None and query.before.height <= cached_at.height:
@@ -343,7 +338,6 @@ def _encode_page(snapshot: ReadSnapshot, result: RowPage, names: ResolvedNames) 
 
 
 def _decode_page(listing: Listing[T], encoded: bytes) -> CachedPage[AnyRow] | None:
-    """Decode a cached page, or return None if the bytes are invalid."""
     try:
         return listing.decoder.decode(encoded)
     except msgspec.MsgspecError:

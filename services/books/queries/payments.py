@@ -242,9 +242,7 @@ def _select_payment(
 def _issuance_conditions(
     snapshot: ReadSnapshot, query: PaymentQuery
 ) -> list[tuple[ColumnElement[bool], ...]]:
-    """Return the SQL conditions that select asset issuances, with one set of conditions per
-    requested asset.
-    """
+    """Return the index conditions for the issuances of each requested asset."""
     codes = list_asset_codes(snapshot) if query.asset is None else (query.asset,)
     columns = snapshot.tables.payments.c
     return [
@@ -256,7 +254,6 @@ def _issuance_conditions(
 def _build_search_ranges(
     snapshot: ReadSnapshot, viewer: Viewer, query: PaymentQuery
 ) -> list[IndexRange]:
-    """Return the index ranges to scan for a bank's or a supervisor's query."""
     conditions = build_filter_conditions(snapshot, viewer, query)
     if conditions is None:
         return []
@@ -307,7 +304,6 @@ def _build_account_ranges(
     conditions: list[ColumnElement[bool]],
     asset_conditions: list[ColumnElement[bool]],
 ) -> list[IndexRange]:
-    """Return the index ranges to scan for the payments to or from one account."""
     payments = snapshot.tables.payments.c
     number = lookup_account_number(snapshot, account)
     is_unsettled = unsettled_condition(snapshot)

@@ -462,11 +462,7 @@ def describe_finding(finding: Finding, asset: Asset, amount_minor: int) -> str:
 
 
 def _describe_score(finding: Finding) -> str:
-    """Describe a payment's fraud score in plain language, and say whether the payment was flagged
-    or held as a result.
-
-    The finding comes from the fraud score rule (R28).
-    """
+    """Describe a fraud score (rule R28), and whether it flagged or held the payment."""
     consequence = {
         REPORT: " The payment was flagged but not held.",
         HOLD: " The payment requires manual review.",

@@ -275,7 +275,6 @@ def _fetch_references(
     rows: Sequence[AnyRow],
     parties_by_number: Mapping[int, Party],
 ) -> Mapping[payment_references.PaymentKey, str]:
-    """Return the payment references for these rows that the viewer may read."""
     if snapshot.vault is None:
         return {}
     keys = set()

@@ -140,9 +140,7 @@ def _iter_min_balance_candidates(
 def _select_entry_balances(
     snapshot: ReadSnapshot, account: int, asset: int, span: PositionSpan
 ) -> Select[Any]:
-    """Build the query for an account's balance after each entry in a range of ledger positions,
-    with the entry's position and time.
-    """
+    """Build the query for the balance, position and time of each entry in `span`."""
     entries = snapshot.tables.entries.c
     time_ms = _select_block_time(snapshot, entries.position)
     return select(entries.balance_minor, entries.position, time_ms).where(
@@ -155,11 +153,7 @@ def _select_entry_balances(
 def _select_chunk_minimums(
     snapshot: ReadSnapshot, account: int, asset: int, span: PositionSpan
 ) -> Select[Any]:
-    """Build the query for the precomputed lowest balance of each fixed-size chunk of an account's
-    history.
-
-    It selects the chunks that end within `span`, with the position and time of each lowest balance.
-    """
+    """Build the query for the lowest balance of each chunk that ends within `span`."""
     chunks = snapshot.tables.stretches.c
     time_ms = _select_block_time(snapshot, chunks.lowest_at)
     return (

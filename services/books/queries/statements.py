@@ -90,7 +90,6 @@ def fetch_statement_totals(
 def _compute_asset_totals(
     snapshot: ReadSnapshot, account: int, asset_id: int, asset: Asset, span: PositionSpan
 ) -> Totals:
-    """Derive one asset's totals from the running totals at both ends of the span."""
     opening = fetch_running_totals(snapshot, account, asset_id, span.low - 1)
     closing = fetch_running_totals(snapshot, account, asset_id, span.high)
     out_minor = closing.out_minor - opening.out_minor

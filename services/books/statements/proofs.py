@@ -150,9 +150,7 @@ def _belongs_in_statement(line: Line) -> bool:
 def _select_account_proofs(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes, first_height: int, last_height: int
 ) -> list[ProvenRecord]:
-    """Select the fewest stored account state proofs that a verifiable statement needs to cover a
-    range of blocks.
-    """
+    """Return the fewest stored proofs of the account's state that cover a range of blocks."""
     require_readable_account(snapshot, viewer, account)
     if viewer.is_customer:
         raise Refused(

@@ -374,7 +374,6 @@ def _load_blocked_minor(snapshot: ReadSnapshot, viewer: Viewer, account: bytes, 
 
 
 def _has_ever_sent_funds(snapshot: ReadSnapshot, account: int, code: str) -> bool:
-    """Return whether any amount of an asset has ever left the account."""
     end = snapshot.last_position
     return (
         fetch_running_totals(snapshot, account, lookup_asset_number(snapshot, code), end).out_minor

@@ -134,9 +134,7 @@ def _apply_filter(
     zone: Zone,
     assets: Sequence[str],
 ) -> PaymentQuery | str:
-    """Add one filter from the form to a payment query. Return the new query, or an error message if
-    the filter's value is invalid.
-    """
+    """Return the query with one more filter, or an error message if its value is invalid."""
     match name:
         case "state" if text == "issued":
             return replace(payment_query, issues=True, status=Status.SETTLED)

@@ -194,7 +194,6 @@ class OidcSignIn:
     async def _exchange_code(
         self, provider: ProviderKeyCache, login: LoginSettings, pending: PendingSignIn, code: str
     ) -> TokenResponse:
-        """Exchange an authorization code for tokens at the provider's token endpoint."""
         form = {
             "grant_type": "authorization_code",
             "code": code,

@@ -101,7 +101,6 @@ class StaticFiles:
         self._gzipped = {name: gzip.compress(data, mtime=0) for name, data in self._files.items()}
 
     def _add_font_hashes(self, stylesheet: bytes) -> bytes:
-        """Add content hashes to the font URLs in the stylesheet."""
         for name in self._files:
             if name.endswith(".woff2"):
                 stylesheet = stylesheet.replace(
@@ -238,11 +237,7 @@ class PageRenderer:
     def _render_live_update(
         self, request: web.Request, live_html: str, context: dict[str, object]
     ) -> str:
-        """Render the update for a page that refreshes itself by polling.
-
-        The update always contains the status line. It also contains the page's `live_html` block,
-        unless that block is unchanged or the user is interacting with it.
-        """
+        """Render the status line, with `live_html` unless that is unchanged or in use."""
         seen_hash = request.headers.get(SEEN_HEADER, "")
         if seen_hash == BUSY:
             context["seen"] = ""

@@ -105,9 +105,7 @@ class Workbook:
                 )
 
     def _get_amount_format(self, exponent: int) -> "Format":
-        """Return the cell format for amounts with `exponent` decimal places. Spreadsheets localize
-        the separators.
-        """
+        """Return the cell format for amounts. Spreadsheets localize its separators."""
         if exponent not in self._amount_formats:
             decimals = f".{'0' * exponent}" if exponent else ""
             self._amount_formats[exponent] = self._workbook.add_format(

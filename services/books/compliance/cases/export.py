@@ -140,7 +140,6 @@ def _find_seizure_positions(snapshot: ReadSnapshot, case: CaseFile) -> set[int]:
 def _iter_summary_lines(
     case: CaseFile, bank: str, receipt_count: int, omitted_count: int
 ) -> Iterator[str]:
-    """Yield the lines of the human-readable summary."""
     summary = case.summary
     yield f"Case {summary.number} of {bank}"
     yield "Confidential. Do not disclose this case to the customer."

@@ -120,7 +120,6 @@ def _read_folder(path: Path) -> dict[str, bytes]:
 
 
 def _read_zip_archive(path: Path) -> dict[str, bytes]:
-    """Return the contents of all files in a ZIP archive, by name."""
     try:
         with zipfile.ZipFile(path) as archive:
             members = [member for member in archive.infolist() if not member.is_dir()]

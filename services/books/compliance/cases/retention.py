@@ -48,7 +48,6 @@ def _find_cases_with_alerts(connection: Connection, condition: ColumnElement[boo
 
 
 def _find_customer_cases(connection: Connection, subject: DataSubject) -> set[CaseKey]:
-    """Return the cases in which the person is the customer."""
     rows = connection.execute(
         select(CASES.c.bank, CASES.c.number).where(_subject_filter(CASES, subject))
     )

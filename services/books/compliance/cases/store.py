@@ -192,7 +192,6 @@ def _hash_event(fields: tuple[object, ...], salted_text: bytes) -> bytes:
 
 
 def _case_updates_for(event: NewEvent) -> dict[str, object]:
-    """Return the columns of `CASES` that an event changes."""
     match event.kind:
         case EventKind.ASSIGNED:
             return {"owner": event.value or None}

@@ -194,7 +194,6 @@ def replay_change(
 
 
 def _find_affected_assets(snapshot: ReadSnapshot, change: ChangePolicy) -> set[int]:
-    """Return the numbers of the existing assets that a change affects."""
     affected_codes = {limit_set.asset for limit_set in change.limit_sets} | {
         limit.asset for limit in change.limits
     }

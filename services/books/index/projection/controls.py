@@ -279,7 +279,6 @@ class _ControlWriter:
                 )
 
     def _read_level(self) -> Level:
-        """Return the protocol level at this position."""
         number = self._connection.scalar(select(func.max(self._controls.upgrades.c.level)))
         return LEVELS[min(number or 1, NEWEST)]
 

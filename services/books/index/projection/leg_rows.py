@@ -254,7 +254,6 @@ class BlockRows:
     def _add_sender_row(
         self, position: int, leg: int, transaction: Any, raw_outcome: RawOutcome
     ) -> None:
-        """Add the row of a transaction that moves none of its sender's money."""
         accounts = self.cache.accounts
         sender, bank = accounts[raw_outcome.account]
         subject_id = (
@@ -319,7 +318,6 @@ class BlockRows:
     def _add_pending_rows(
         self, position: int, transaction: Any, outcome: RawOutcome, legs: Sequence[LegEffect]
     ) -> None:
-        """Add the rows for a payment that becomes pending."""
         accounts = self.cache.accounts
         pending = self.batch.pending
         waiting_for = self._decode_event(position, transaction).waiting_for

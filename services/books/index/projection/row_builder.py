@@ -290,7 +290,6 @@ def _add_governance_change_rows(
 def _add_opened_account_rows(
     batch: RowBatch, cache: WriterCache, position: int, transaction: Any, account: bytes
 ) -> None:
-    """Add the rows for a newly opened account."""
     number, _ = cache.accounts[account]
     bank = cache.accounts[transaction.account][1]
     cache.accounts[account] = number, bank
@@ -303,9 +302,7 @@ def _add_opened_account_rows(
 def _to_internal_numbers(
     batch: RowBatch, cache: WriterCache, account_assets: Iterable[tuple[bytes, str]]
 ) -> set[tuple[int, int]]:
-    """Return every (account, asset) pair whose balance these blocks may affect, as internal
-    database numbers.
-    """
+    """Return the internal numbers of each (account, asset) that these blocks may affect."""
     accounts, asset_numbers = cache.accounts, cache.existing_assets
     number_pairs = {
         (accounts[account][0], asset_numbers.get(code, NO_ASSET))

@@ -163,7 +163,6 @@ async def _build_base_request(
 def _add_capture_or_split(
     base_request: PaymentRequest, terms: Terms, form: Mapping[str, str]
 ) -> PaymentRequest:
-    """Add manual capture or an unsigned split if the form asks for one."""
     is_manual = form.get("capture") == "manual"
     split = form.get("split", "").strip()
     if not (is_manual or split):
