@@ -7,6 +7,7 @@ personal-data` combines them. Kinds whose rows contain no account are found thro
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from datetime import UTC, date, datetime
 from typing import Final, TypeAlias
 
 from sqlalchemy import Connection
@@ -90,3 +91,16 @@ class RecordKind:
     """Whether the data subject must not learn that these records exist (tipping off). They are
     retained and erased like any others, but no report, export or certificate mentions them.
     """
+
+
+def retention_end_date(last_ms: int, years: int) -> date:
+    """Return the first day on which records may be erased, `years` after `last_ms`.
+
+    AMLR (EU) 2024/1624, Article 77: five years after the end of the business relationship. OFAC,
+    31 CFR 501.601: ten years.
+    """
+    last_date = datetime.fromtimestamp(last_ms / 1000, UTC).date()
+    try:
+        return last_date.replace(year=last_date.year + years)
+    except ValueError:  # 29 February does not exist in that year
+        return date(last_date.year + years, 3, 1)

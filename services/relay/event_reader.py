@@ -18,6 +18,7 @@ from sqlalchemy import select, true
 from tallystick.network.proofs.history_entries import Finding, Party
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import BY_NUMBER
 from tallystick.services.books.database import view_models
 from tallystick.services.books.database.cursor import (
@@ -28,7 +29,8 @@ from tallystick.services.books.database.cursor import (
     parse_position,
 )
 from tallystick.services.books.database.markers import is_marker_row
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.network_check import check_network
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard_access import check_bank_on_shard
 from tallystick.services.books.database.unknown_entries import (
     STATUS_NAMES,
@@ -37,6 +39,7 @@ from tallystick.services.books.database.unknown_entries import (
     decode_limit_findings,
     resolve_entry_status,
 )
+from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import (
     AML_REJECTION_REASONS,
     VISIBLE_DETAILS,
@@ -64,6 +67,7 @@ from tallystick.services.books.queries.pending_events import (
 )
 from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.queries.row_mapping import DETAILED_KINDS
+from tallystick.services.db.connections import Database
 from tallystick.services.relay.cloud_events import Entry, Event
 
 
@@ -155,6 +159,37 @@ def read_events_after(
     if pending_events := _read_pending_events(snapshot, event_filter, span, payments_max):
         events = sorted([*events, *pending_events], key=_event_cursor)
     return EventBatch(events, decode_position(end_position), time_ms, latest)
+
+
+class BooksSource:
+    """Reads events from the books database. Implements `publisher.Source`."""
+
+    def __init__(self, database: Database, genesis: Genesis, event_filter: EventFilter) -> None:
+        self._database = database
+        self._books = Books(database, genesis)
+        self._filter = event_filter
+        self._is_network_checked = False
+
+    async def read_events_after(self, place: LedgerPosition, payments_max: int) -> EventBatch:
+        """Return the next batch of payment events after a ledger position.
+
+        Raises:
+            OperationalError: The database is not initialized yet.
+            WrongNetwork: The database belongs to another network.
+        """
+        await self._check_network_once()
+        return await self._books.run_query(read_events_after, self._filter, place, payments_max)
+
+    async def latest_block(self) -> AsOf:
+        """Return the latest block in the books database."""
+        await self._check_network_once()
+        return await self._books.run_query(lambda snapshot: snapshot.as_of)
+
+    async def _check_network_once(self) -> None:
+        """Check, on first use, that the database belongs to the expected network."""
+        if not self._is_network_checked:
+            await self._database.read(check_network, self._books.genesis)
+            self._is_network_checked = True
 
 
 def _read_pending_events(

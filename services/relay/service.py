@@ -25,12 +25,11 @@ from tallystick.server.process.supervisor import (
 from tallystick.services.books.app.reader import open_books_reader
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.db.leases import Lease
-from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.checkpoint import RelayIdentity
 from tallystick.services.relay.cloud_events import format_event_source
 from tallystick.services.relay.config import RelayConfig
 from tallystick.services.relay.errors import RelayReplaced
-from tallystick.services.relay.event_reader import EventFilter
+from tallystick.services.relay.event_reader import BooksSource, EventFilter
 from tallystick.services.relay.health import RelayHttpServer
 from tallystick.services.relay.kafka_producer import KafkaTopic
 from tallystick.services.relay.publisher import NOT_STARTED, Relay, RelayStatus

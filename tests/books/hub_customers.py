@@ -20,12 +20,11 @@ from tallystick.network.wire.transactions import ChangePolicy, LinkCustomer, New
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
 from tallystick.services.books.compliance.cases.filing import file_alerts
-from tallystick.services.books.database.officer import Officer, require_officer
 from tallystick.services.books.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
 )
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.database.visibility import Officer, Viewer, require_officer
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier

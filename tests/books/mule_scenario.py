@@ -17,8 +17,7 @@ from tallystick.services.books.compliance.alerts.store import (
 )
 from tallystick.services.books.compliance.screening.hits import ScreenedParty, add_hit
 from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.officer import Officer
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.database.visibility import Officer, Viewer
 from tallystick.services.personal_data.vault import Vault
 from tests.books.held_payment_scenario import people_decide
 from tests.books.ledgers import (

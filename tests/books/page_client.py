@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from tallystick.services.books.api.viewer_scopes import build_viewer
+from tallystick.services.books.api.dependencies import build_viewer
 from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.payments.form import TransactionSubmitter
 from tallystick.services.books.web import OidcSignIn, TokenSignIn

@@ -13,7 +13,7 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.server.http.https_server import ApiServer
-from tallystick.services.books.api.viewer_scopes import build_viewer
+from tallystick.services.books.api.dependencies import build_viewer
 from tallystick.services.books.app import web3_server as web3
 from tallystick.services.books.app.api import make_books_app
 from tallystick.services.books.app.pages import register_pages

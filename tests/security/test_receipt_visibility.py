@@ -9,8 +9,8 @@ from msgspec import structs
 
 from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.verifier import verify_receipt
+from tallystick.services.books.api.dependencies import build_viewer
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
-from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tests.books.harness import BooksHarness

@@ -23,8 +23,7 @@ from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_address import RedisAddress, redis_address
 from tallystick.server.ratelimit.redis_quotas import LEASE_S, QuotaLeases, RedisCounter
 from tallystick.services.books.database.cache.factory import create_cache_cipher
-from tallystick.services.books.database.cache.local_cache import QueryCache
-from tallystick.services.books.database.cache.metrics import CacheMetrics
+from tallystick.services.books.database.cache.local_cache import CacheMetrics, QueryCache
 from tallystick.services.books.database.cache.redis_cache import RedisCache
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer

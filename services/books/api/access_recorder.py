@@ -7,7 +7,6 @@ import structlog
 from aiohttp import web
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.books.database.officer import get_user_name
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.access_log import (
     Access,
@@ -16,7 +15,7 @@ from tallystick.services.books.database.store.access_log import (
 )
 from tallystick.services.books.database.store.case_tables import OPERATOR
 from tallystick.services.books.database.store.fraud_dispositions import viewer_institution
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.database.visibility import Viewer, get_user_name
 from tallystick.services.personal_data.authors import pseudonymize_subject
 
 REPEAT_MS: Final = 5 * 60_000

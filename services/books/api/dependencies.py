@@ -1,4 +1,4 @@
-"""Dependencies shared by the API handlers: the database, the clock and the settings."""
+"""What the API handlers share: the database, the clock, the settings and the caller's viewer."""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -12,11 +12,11 @@ from prometheus_client import CollectorRegistry
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.query_parameters import parse_min_height
-from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.books.database.view_models import AsOf
@@ -48,6 +48,18 @@ class BooksDependencies:
 
 
 BOOKS: web.AppKey[BooksDependencies] = web.AppKey("books", BooksDependencies)
+
+
+def build_viewer(principal: Principal) -> Viewer:
+    """Return the most restrictive viewer for `principal`. A token bound to accounts sees only those
+    accounts, regardless of its other scopes. No other function maps scopes to a `Viewer`.
+    """
+    if Scope.READ_ACCOUNTS in principal.scopes:
+        return Viewer(principal.name, accounts=frozenset(principal.accounts))
+    if Scope.READ_ALL in principal.scopes:
+        return Viewer(principal.name, everything=True)
+    bank = principal.participant if Scope.READ_OWN in principal.scopes else None
+    return Viewer(principal.name, participant=bank)
 
 
 def get_viewer(request: web.Request) -> Viewer:

@@ -30,7 +30,11 @@ from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import DATABASE_RETRY_S, BlockWatcher, Waiter
-from tallystick.services.books.api.dependencies import BOOKS, treat_unknown_as_not_ready
+from tallystick.services.books.api.dependencies import (
+    BOOKS,
+    build_viewer,
+    treat_unknown_as_not_ready,
+)
 from tallystick.services.books.api.events import (
     EncodedEventPage,
     StreamSubscription,
@@ -48,7 +52,6 @@ from tallystick.services.books.api.route_terms import (
     READERS,
     SEARCH_REFUSALS,
 )
-from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.pending_events import PAYMENT, parse_event_kinds

@@ -25,7 +25,7 @@ from tallystick.services.books.index.projection.decoded_transactions import INST
 from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.limit_findings import serialize_findings
 from tallystick.services.books.queries.message_details import message_asset
-from tallystick.services.books.queries.turnover import Turnover
+from tallystick.services.books.queries.statements import Turnover
 
 D = TypeVar("D", bound=Struct)
 

@@ -21,7 +21,7 @@ from tallystick.services.books.config import load_config
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.read_snapshot import POLL_S
 from tallystick.services.books.database.tables import GENERATIONS
-from tallystick.services.books.statements.historical_proofs.worker import run_proof_jobs
+from tallystick.services.books.statements.historical_proofs.jobs import run_proof_jobs
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import Database

@@ -35,8 +35,7 @@ from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.ratelimit.settings import build_rate_limits
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
-from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies
-from tallystick.services.books.api.viewer_scopes import build_viewer
+from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies, build_viewer
 from tallystick.services.books.app.api import (
     build_middleware_dependencies,
     make_books_app,

@@ -37,8 +37,8 @@ from tallystick.services.books.statements.historical_proofs.jobs import (
     add_proof_job,
     fail_proof_jobs,
     list_pending_proof_jobs,
+    run_proof_jobs,
 )
-from tallystick.services.books.statements.historical_proofs.worker import run_proof_jobs
 from tallystick.services.books.statements.proofs import resolve_proof_heights
 from tallystick.services.db.connections import Database, open_database
 

@@ -20,11 +20,11 @@ from tallystick.services.books.compliance.holds import routes as holds
 from tallystick.services.books.governance import routes as governance
 from tallystick.services.books.history import receipt_routes
 from tallystick.services.books.history import routes as history
+from tallystick.services.books.payments import returns
 from tallystick.services.books.payments.approvals import batch_routes as approval_batches
 from tallystick.services.books.payments.approvals import routes as approvals
 from tallystick.services.books.payments.pending import routes as pending
 from tallystick.services.books.payments.requests import routes as payment_requests
-from tallystick.services.books.payments.returns import routes as returns
 from tallystick.services.books.people import routes as payees
 from tallystick.services.books.people import user_data_routes
 from tallystick.services.books.statements import proof_routes

@@ -38,8 +38,8 @@ from tallystick.network.ethereum.json_rpc import (
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal
+from tallystick.services.books.api.dependencies import build_viewer
 from tallystick.services.books.api.event_streams import limit_unsent_bytes
-from tallystick.services.books.api.viewer_scopes import build_viewer
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler

@@ -19,7 +19,7 @@ from tallystick.services.books.queries.name_lookup import (
     parties_by_number,
     require_readable_account,
 )
-from tallystick.services.books.queries.turnover import Turnover
+from tallystick.services.books.queries.statements import Turnover
 from tallystick.services.books.statements.periods import (
     StatementPeriod,
     fetch_period_lines,

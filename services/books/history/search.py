@@ -3,12 +3,11 @@ one certain match.
 
 A user who sees "no results" may pay again, so the page says that only after a complete search. The
 text is interpreted, in order, as a position, an account, an id or reference, an amount, a bank, a
-date, and finally a partial match. The lookups are in `queries` and `partial_search`; amounts are
-parsed in `amount_input`.
+date, and finally a partial match. The lookups are in `queries`; `amount_input` parses amounts.
 """
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -22,17 +21,17 @@ from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.history.partial_search import search_partial_matches
 from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.current_payments import attach_later_statuses
-from tallystick.services.books.queries.filters import PaymentQuery
+from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.payee_names import find_payee_accounts
 from tallystick.services.books.queries.payments import list_payments
 from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.web.amount_input import parse_possible_amounts
-from tallystick.services.books.web.formatting import Day, format_long_date
+from tallystick.services.books.web.formatting import Day, extract_uetr, format_long_date
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.personal_data.identifiers import fold_text
 from tallystick.wallet.core.reformatted_ids import iter_former_spellings
 
 GROUP_SIZE_MAX: Final = 20
@@ -45,6 +44,15 @@ payments.
 _QUOTED: Final = re.compile(r"[\"“„«]\s*([^\"“”„«»]+?)\s*[\"“”»]")
 
 PAGES: Final = PageTable()
+PAGES_SCANNED_MAX: Final = 10
+"""Pages scanned per request, for a total of up to 2,000 payments."""
+BYTES_MIN: Final = 3
+"""Minimum length of the search text in UTF-8: three Latin letters or one Chinese character. Shorter
+text would match almost everything.
+"""
+
+_ABBREVIATED_ID: Final = re.compile(r"(?:0x)?([0-9a-f]{6,})(?:\.\.\.([0-9a-f]*))?")
+"""Matches an abbreviated id such as `c24cb4…65b5` after normalization, or just its prefix."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +186,58 @@ def _add_partial_matches(
     time_ms = 0 if position is None else get_block_time_ms(snapshot, position.height)
     matches = _keep_latest_outcomes(snapshot, viewer, matches)
     return replace(results, fragments=matches, fragments_to=position, fragments_ms=time_ms)
+
+
+def search_partial_matches(
+    snapshot: ReadSnapshot, viewer: Viewer, text: str, before: LedgerPosition | None, limit: int
+) -> tuple[tuple[IndexedPayment, ...], LedgerPosition | None]:
+    """Return up to `limit` payments that contain `text`, and the position at which the scan stopped
+    (None if it covered all payments).
+
+    The text is words from a reference, an end-to-end id or a name, or an abbreviated id or UETR.
+    References and names are encrypted and have no substring index, so this scans the payments,
+    newest first.
+    """
+    search_text = fold_text(text)
+    if len(search_text.encode()) < BYTES_MIN:
+        return (), None
+    is_match = _build_matcher(search_text)
+    matches = list[IndexedPayment]()
+    for _ in range(PAGES_SCANNED_MAX):
+        query = PaymentQuery(before=before, limit=LIMIT_MAX, markers=MarkerFilter.REJECTIONS)
+        page = list_payments(snapshot, viewer, query)
+        matches += filter(is_match, page.lines)
+        if len(matches) > limit:
+            return tuple(matches[:limit]), matches[limit - 1].place
+        before = page.next or page.searched_to
+        if before is None:
+            break
+    return tuple(matches), before
+
+
+def _build_matcher(search_text: str) -> Callable[[IndexedPayment], bool]:
+    """Return a predicate that matches a payment by an abbreviated id, or by all search terms."""
+    terms = search_text.split()
+    id_match = _ABBREVIATED_ID.fullmatch(search_text)
+
+    def is_match(payment: IndexedPayment) -> bool:
+        parties = [party for party in (payment.payer, payment.payee) if party is not None]
+        if id_match is not None:
+            prefix = id_match[1]
+            suffix = id_match[2] or ""
+            hex_ids = [payment.id.hex(), *(party.account.hex() for party in parties)]
+            if any(hex_id.startswith(prefix) and hex_id.endswith(suffix) for hex_id in hex_ids):
+                return True
+            if (extract_uetr(payment.id) or "").startswith(prefix):
+                return True
+        texts = [payment.reference, *(party.name for party in parties)]
+        if (message := payment.message) is not None:
+            texts += [message.end_to_end_id, message.reference]
+            texts += [message.debtor.name, message.creditor.name]
+        searchable_text = " ".join(map(fold_text, filter(None, texts)))
+        return all(word in searchable_text for word in terms)
+
+    return is_match
 
 
 def _run_search_query(

@@ -25,8 +25,13 @@ from tallystick.services.books.queries.index_scan import resolve_position_span, 
 from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.books.queries.row_mapping import build_history_lines
 from tallystick.services.personal_data.identifiers import ANYBODY
-from tallystick.services.personal_data.record_kinds import After, DataSubject, Record, RecordKind
-from tallystick.services.personal_data.retention import retention_end_date
+from tallystick.services.personal_data.record_kinds import (
+    After,
+    DataSubject,
+    Record,
+    RecordKind,
+    retention_end_date,
+)
 from tallystick.services.personal_data.tables import count_shared_records, record_erasure_and_unlink
 from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
 

@@ -57,7 +57,6 @@ from tallystick.services.books.queries.index_scan import (
     resolve_position_span,
     scan_page,
 )
-from tallystick.services.books.queries.late_opened_accounts import find_last_late_opening
 from tallystick.services.books.queries.name_lookup import (
     lookup_account_number,
     lookup_asset_number,
@@ -66,6 +65,7 @@ from tallystick.services.books.queries.name_lookup import (
 from tallystick.services.books.queries.page_cache import (
     PAYMENTS,
     CachedAt,
+    find_last_late_opening,
     get_cached_page,
     has_no_activity_since,
     has_rejected_incoming_since,

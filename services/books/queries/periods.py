@@ -4,7 +4,7 @@ A period without blocks is valid: its last height is one less than its first. Ea
 ends where the next begins, and its closing balance is the next opening balance.
 """
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date, datetime
 from zoneinfo import ZoneInfo
 
@@ -17,6 +17,7 @@ from tallystick.services.books.database.cursor import (
     last_block_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.view_models import AsOf
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,3 +85,19 @@ def resolve_period(snapshot: ReadSnapshot, begin_ms: int, end_ms: int) -> Period
 def local_date(time_ms: int, zone: ZoneInfo) -> date:
     """Return the calendar date of a timestamp in the given time zone."""
     return datetime.fromtimestamp(time_ms // 1000, zone).date()
+
+
+def snapshot_as_of(snapshot: ReadSnapshot, time_ms: int) -> ReadSnapshot:
+    """Return a view of the database as of the last block before a given time.
+
+    If no block is at or after `time_ms`, the given snapshot is returned unchanged. Every query
+    reads only up to its snapshot's block. Values that the tables store only in their current form,
+    such as an account's tier, are reconstructed for that height (`tier_expression`).
+    """
+    if time_ms > snapshot.as_of.time_ms:
+        return snapshot
+    height = find_height_at(snapshot, time_ms - 1)
+    # The cache is keyed to the latest height, so it is disabled for earlier ones. Before the
+    # network started there is only the genesis block, whose timestamp is the start time.
+    as_of_ms = min(get_block_time_ms(snapshot, height), time_ms - 1)
+    return replace(snapshot, as_of=AsOf(height, as_of_ms), cache=None, is_past=True)

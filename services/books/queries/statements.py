@@ -1,13 +1,14 @@
-"""Statement totals (opening + in - out = closing) and balance charts for an account over a period.
+"""An account's totals (opening + in - out = closing), turnover and balance chart for a period.
 
 The individual entries are paged separately by `history`.
 """
 
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from itertools import groupby, pairwise
 from typing import Final
 
-from sqlalchemy import func, select
+from sqlalchemy import func, or_, select
 
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.errors import bad_request_error
@@ -33,6 +34,7 @@ from tallystick.services.books.queries.name_lookup import (
     require_readable_account,
 )
 from tallystick.services.books.queries.periods import Period, resolve_period
+from tallystick.services.books.queries.reserved_funds import reserves_funds_condition
 from tallystick.services.books.queries.running_totals import (
     BalancePoint,
     fetch_running_totals,
@@ -43,6 +45,30 @@ from tallystick.services.books.queries.totals_cache import TOTALS, get_or_comput
 
 POINTS_MAX: Final = 1_000
 """Maximum number of points in a balance chart, which is more than a screen can show."""
+
+
+@dataclass(frozen=True, slots=True)
+class Turnover:
+    """The settled amounts that an account received and paid in one asset during a period, and the
+    funds reserved for its held payments.
+
+    Opening balance + received - paid - `newly_reserved_minor` = closing balance.
+
+    A reservation reduces the balance immediately, and whatever is not paid returns at its end.
+    `Totals` counts both movements, because it explains the balance. Turnover counts neither, and
+    counts a released payment in the period of its release.
+    """
+
+    received_minor: int = 0
+    paid_minor: int = 0
+    reserved_before_minor: int = 0
+    """Funds reserved for held payments at the start of the period."""
+    reserved_after_minor: int = 0
+
+    @property
+    def newly_reserved_minor(self) -> int:
+        """The increase in reserved funds over the period. Negative if they decreased."""
+        return self.reserved_after_minor - self.reserved_before_minor
 
 
 def fetch_statement_totals(
@@ -120,6 +146,47 @@ def _count_markers(snapshot: ReadSnapshot, account: int, asset: int, span: Posit
         marker_condition(snapshot.tables.payments),
     )
     return snapshot.connection.scalar(markers) or 0
+
+
+def compute_turnover(
+    snapshot: ReadSnapshot, account: int, totals: Totals, first_height: int, last_height: int
+) -> Turnover:
+    """Return the turnover of an account, given its totals for the same blocks."""
+    waits = snapshot.tables.waits.c
+    payments = snapshot.tables.payments.c
+    period_start = first_block_position(first_height)
+    period_end = last_block_position(last_height)
+    hold_end_conditions = payments.position == waits.ended, payments.leg == waits.leg
+    settled_amount = select(payments.amount_minor).where(
+        *hold_end_conditions, payments.status == int(Status.SETTLED)
+    )
+    holds = snapshot.connection.execute(
+        select(
+            waits.amount_minor, waits.position, waits.ended, settled_amount.scalar_subquery()
+        ).where(
+            reserves_funds_condition(snapshot),
+            waits.payer == account,
+            waits.position <= period_end,
+            waits.asset == lookup_asset_number(snapshot, totals.asset.code),
+            or_(waits.ended.is_(None), waits.ended >= period_start),
+        )
+    )
+    # The totals count reserving and releasing funds as movements. Keep only what settled.
+    received = totals.in_minor
+    paid = totals.out_minor
+    reserved_before = 0
+    reserved_after = 0
+    for held_minor, start_position, end_position, settled_minor in holds:
+        if start_position < period_start:
+            reserved_before += held_minor
+        else:
+            paid -= held_minor
+        if end_position is None or end_position > period_end:
+            reserved_after += held_minor
+        else:
+            paid += settled_minor or 0
+            received -= held_minor - (settled_minor or 0)
+    return Turnover(received, paid, reserved_before, reserved_after)
 
 
 def fetch_balance_curve(

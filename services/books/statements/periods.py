@@ -27,8 +27,11 @@ from tallystick.services.books.queries.name_lookup import (
     require_readable_account,
 )
 from tallystick.services.books.queries.periods import parse_named_period
-from tallystick.services.books.queries.statements import fetch_statement_totals
-from tallystick.services.books.queries.turnover import Turnover, compute_turnover
+from tallystick.services.books.queries.statements import (
+    Turnover,
+    compute_turnover,
+    fetch_statement_totals,
+)
 
 PAGES_MAX: Final = 20
 """How many pages of history are read to fill one page of a statement."""

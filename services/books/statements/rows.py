@@ -17,7 +17,7 @@ from tallystick.services.books.api.spreadsheets.cells import (
 )
 from tallystick.services.books.database.view_models import AsOf, Line, Totals
 from tallystick.services.books.index.projection.decoded_transactions import REDEEM, SEIZE
-from tallystick.services.books.queries.turnover import Turnover
+from tallystick.services.books.queries.statements import Turnover
 from tallystick.services.books.statements.periods import StatementPeriod
 
 LinePages: TypeAlias = AsyncIterator[Sequence[Line]]

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from sqlalchemy import Select, func, or_, select
 
-from tallystick.services.books.compliance.restrictions.queries import count_restrictions_by_bank
+from tallystick.services.books.compliance.restrictions import count_restrictions_by_bank
 from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASES

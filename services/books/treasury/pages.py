@@ -54,18 +54,18 @@ from tallystick.services.books.queries.name_lookup import (
     require_readable_account,
 )
 from tallystick.services.books.queries.payments import get_payment, list_payments
-from tallystick.services.books.queries.periods import resolve_period
-from tallystick.services.books.queries.point_in_time import snapshot_as_of
+from tallystick.services.books.queries.periods import resolve_period, snapshot_as_of
 from tallystick.services.books.queries.rejection_advice import Advice
 from tallystick.services.books.queries.resubmissions import find_resubmission
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.queries.statements import (
+    Turnover,
     build_empty_totals,
+    compute_turnover,
     fetch_balance_curve,
     fetch_period_balance_curve,
     fetch_statement_totals,
 )
-from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals
 from tallystick.services.books.treasury.queues.queries import load_funds
 from tallystick.services.books.web.formatting import Day, active_hours

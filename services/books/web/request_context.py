@@ -22,13 +22,12 @@ from tallystick.server.http.route import Handler
 from tallystick.services.books.api.access_recorder import AccessRecorder
 from tallystick.services.books.api.shard_routing import ShardScope, require_page_on_shard
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.officer import Officer, require_officer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.database.visibility import Officer, Viewer, require_officer
 from tallystick.services.books.queries.payee_names import load_account_names, with_payee_names
-from tallystick.services.books.queries.point_in_time import snapshot_as_of
+from tallystick.services.books.queries.periods import snapshot_as_of
 from tallystick.services.books.web.formatting import Day, Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import OidcSignIn

@@ -30,7 +30,7 @@ from tallystick.services.books.compliance.cases.pending_payments import (
     list_pending_payments,
     load_pending_payments,
 )
-from tallystick.services.books.compliance.restrictions.customers import find_customer
+from tallystick.services.books.compliance.restrictions import find_customer
 from tallystick.services.books.compliance.screening.hits import Hit, HitState, load_hits
 from tallystick.services.books.compliance.screening.requests import (
     extend_request_expiry,

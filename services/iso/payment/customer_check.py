@@ -21,7 +21,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.compliance.restrictions.customers import find_customer
+from tallystick.services.books.compliance.restrictions import find_customer
 from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.customer_payments import (

@@ -11,7 +11,7 @@ from typing import Final
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
+from tallystick.services.books.compliance.restrictions import list_active_restrictions
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import LIMIT_MAX

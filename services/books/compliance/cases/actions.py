@@ -28,11 +28,11 @@ from tallystick.services.books.compliance.cases.store import (
     create_case,
 )
 from tallystick.services.books.compliance.cases.views import CaseOutcome
-from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.store.encryption import lookup_account_owners
+from tallystick.services.books.database.visibility import Officer
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.personal_data.authors import SUBJECT_MAX, pseudonymize_subject
 from tallystick.services.personal_data.vault import Vault

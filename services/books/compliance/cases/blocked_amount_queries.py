@@ -16,7 +16,7 @@ from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.errors import require_present
 from tallystick.services.books.compliance.cases.views import CaseFile
 from tallystick.services.books.compliance.holds.queries import load_legs_at
-from tallystick.services.books.compliance.restrictions.queries import (
+from tallystick.services.books.compliance.restrictions import (
     IndexedRestriction,
     list_active_restrictions,
 )

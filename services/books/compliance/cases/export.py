@@ -42,9 +42,9 @@ from tallystick.services.books.compliance.cases.views import (
     LedgerEventKind,
 )
 from tallystick.services.books.compliance.holds.queries import load_payments_at
-from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import IndexedPayment
+from tallystick.services.books.database.visibility import Officer
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.limit_findings import make_amount_formatter
 from tallystick.services.books.queries.name_lookup import bank_name

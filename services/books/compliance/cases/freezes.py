@@ -8,7 +8,7 @@ from sqlalchemy import Connection, select, update
 from tallystick.contracts.aml.profile import STOPS_DEBITS
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
+from tallystick.services.books.compliance.restrictions import list_active_restrictions
 from tallystick.services.books.compliance.screening.hits import Hit, load_hits
 from tallystick.services.books.compliance.screening.tables import HITS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot

@@ -24,8 +24,8 @@ from tallystick.services.books.compliance.screening.hits import (
     record_first_approval,
     requires_dual_approval_to_clear,
 )
-from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.visibility import Officer
 from tallystick.services.personal_data.vault import Vault
 
 

@@ -37,9 +37,8 @@ from tallystick.services.books.compliance.cases.views import (
     CaseFile,
     CaseOutcome,
 )
-from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.database.visibility import Officer, Viewer
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
 

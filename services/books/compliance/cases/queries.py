@@ -46,11 +46,11 @@ from tallystick.services.books.compliance.cases.views import (
 )
 from tallystick.services.books.compliance.holds.queries import load_final_outcomes, load_payments_at
 from tallystick.services.books.compliance.screening.hits import HitState, load_hits
-from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import Party
+from tallystick.services.books.database.visibility import Officer
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.books.queries.message_details import (

@@ -13,8 +13,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.access_recorder import RECORDER
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer
 from tallystick.services.books.api.query_parameters import parse_account_param
-from tallystick.services.books.api.request_bodies import parse_json_body
-from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable, parse_json_body
 from tallystick.services.books.api.route_terms import (
     DECIMAL_PARAM,
     LOOKUP_REFUSALS,
@@ -51,8 +50,8 @@ from tallystick.services.books.compliance.cases.serializers import (
 )
 from tallystick.services.books.compliance.cases.sheets import build_sheet
 from tallystick.services.books.compliance.cases.views import CaseOutcome
-from tallystick.services.books.database.officer import Officer, require_officer
 from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.books.database.visibility import Officer, require_officer
 
 _LIST_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
 

@@ -31,13 +31,15 @@ from tallystick.services.books.compliance.cases.store import (
     append_event,
 )
 from tallystick.services.books.compliance.holds.queries import load_payments_at
-from tallystick.services.books.compliance.restrictions.customers import find_customer
-from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
-from tallystick.services.books.database.officer import Officer
+from tallystick.services.books.compliance.restrictions import (
+    find_customer,
+    list_active_restrictions,
+)
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS
 from tallystick.services.books.database.view_models import IndexedPayment
+from tallystick.services.books.database.visibility import Officer
 from tallystick.services.books.index.projection.controls import find_binding_orders_position
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.name_lookup import load_parties_by_account

@@ -29,11 +29,11 @@ from tallystick.services.books.compliance.cases.views import (
     OUTCOME_NAMES,
     SOURCE_NAMES,
 )
-from tallystick.services.books.database.officer import Officer
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.unknown_entries import STATUS_NAMES
 from tallystick.services.books.database.view_models import IndexedPayment
+from tallystick.services.books.database.visibility import Officer
 from tallystick.services.books.queries.payee_names import with_payee_names
 
 PAGE_ROWS: Final = 200

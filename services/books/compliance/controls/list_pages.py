@@ -9,9 +9,9 @@ from aiohttp import web
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance import restrictions
 from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
 from tallystick.services.books.compliance.controls.reported_payments import list_reported_payments
-from tallystick.services.books.compliance.restrictions import queries as restrictions
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Page
 from tallystick.services.books.database.visibility import ControlDetail, Viewer

@@ -25,9 +25,10 @@ from tallystick.services.books.compliance.controls.incoming_findings import (
     list_incoming_findings,
 )
 from tallystick.services.books.compliance.controls.node_limits import AccountUsage, RowUsage
-from tallystick.services.books.compliance.restrictions.customers import Customer, find_customer
-from tallystick.services.books.compliance.restrictions.queries import (
+from tallystick.services.books.compliance.restrictions import (
+    Customer,
     IndexedRestriction,
+    find_customer,
     list_active_restrictions,
     list_restriction_history,
 )

@@ -17,8 +17,7 @@ from tallystick.network.wire.transactions.controls import LimitRow, Period
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.services.books.api.dependencies import get_viewer, read_as_viewer, run_query
 from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
-from tallystick.services.books.api.request_bodies import parse_json_body
-from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable, parse_json_body
 from tallystick.services.books.api.route_terms import (
     ACCOUNT_REFUSALS,
     ASSET_PARAM,
@@ -31,11 +30,11 @@ from tallystick.services.books.api.route_terms import (
 from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.api.table_export import EXPORTS
+from tallystick.services.books.compliance import restrictions
 from tallystick.services.books.compliance.controls import documents
 from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
 from tallystick.services.books.compliance.controls.limit_replay import Difference, replay_change
-from tallystick.services.books.compliance.restrictions import queries as restrictions
-from tallystick.services.books.compliance.restrictions.customers import find_customer
+from tallystick.services.books.compliance.restrictions import find_customer
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Page

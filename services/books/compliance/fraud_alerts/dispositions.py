@@ -9,7 +9,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.fraud_alerts.queries import require_fraud_alert
 from tallystick.services.books.compliance.fraud_alerts.views import Verdict
 from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.officer import get_user_name
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.access_log import (
     Access,
@@ -21,7 +20,7 @@ from tallystick.services.books.database.store.fraud_dispositions import (
     store_disposition,
     viewer_institution,
 )
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.database.visibility import Viewer, get_user_name
 from tallystick.services.personal_data.authors import pseudonymize_subject
 
 

@@ -8,8 +8,7 @@ from tallystick.network.wire.genesis import Genesis, genesis_hash
 from tallystick.server.http.version import installed_version
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.services.books.database.cache.encryption import CacheCipher
-from tallystick.services.books.database.cache.local_cache import QueryCache
-from tallystick.services.books.database.cache.metrics import CacheMetrics
+from tallystick.services.books.database.cache.local_cache import CacheMetrics, QueryCache
 from tallystick.services.books.database.cache.redis_cache import RedisCache
 
 

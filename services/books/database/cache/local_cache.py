@@ -13,11 +13,9 @@ from collections.abc import Callable
 from threading import Lock
 from typing import Final, Protocol, TypeVar
 
-from prometheus_client import CollectorRegistry
+from prometheus_client import CollectorRegistry, Counter
 from sqlalchemy.util import await_only
 from sqlalchemy.util.concurrency import in_greenlet
-
-from tallystick.services.books.database.cache.metrics import CacheMetrics
 
 T = TypeVar("T")
 
@@ -25,6 +23,34 @@ BYTES_MAX: Final = 32 * 1024 * 1024
 """Default cache size: about 4,000 pages of 50 lines."""
 ENTRY_BYTES_MAX: Final = 256 * 1024
 """Larger values are not cached."""
+
+
+class CacheMetrics:
+    """The Prometheus counters of one server's query cache."""
+
+    def __init__(self, registry: CollectorRegistry) -> None:
+        self.answers = Counter(
+            "tallystick_books_cache_answers",
+            "Cacheable queries, by the source of the result: memory, redis or database.",
+            ("source",),
+            registry=registry,
+        )
+        self.refused = Counter(
+            "tallystick_books_cache_refused",
+            "Redis entries that were rejected because this service did not write them under "
+            "that key.",
+            registry=registry,
+        )
+        self.errors = Counter(
+            "tallystick_books_cache_errors",
+            "Redis operations that failed or timed out.",
+            registry=registry,
+        )
+        self.dropped = Counter(
+            "tallystick_books_cache_dropped",
+            "Entries that were not written to Redis because it was slow or unavailable.",
+            registry=registry,
+        )
 
 
 class SharedCache(Protocol):

@@ -18,7 +18,7 @@ from tallystick.server.ratelimit.redis_address import (
     redis_error_types,
 )
 from tallystick.services.books.database.cache.encryption import CacheCipher
-from tallystick.services.books.database.cache.metrics import CacheMetrics
+from tallystick.services.books.database.cache.local_cache import CacheMetrics
 
 if TYPE_CHECKING:
     from redis import Redis

@@ -24,7 +24,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.services.books.database.officer import get_user_name
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.approvals import (
@@ -37,7 +36,7 @@ from tallystick.services.books.database.store.approvals import (
     visibility_condition,
 )
 from tallystick.services.books.database.store.tables import APPROVALS
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.database.visibility import Viewer, get_user_name
 from tallystick.services.books.payments.approvals.queries import (
     ApprovalState,
     ApprovalView,

@@ -21,8 +21,7 @@ from tallystick.services.books.api.query_parameters import (
     parse_digest_param,
     parse_int_param,
 )
-from tallystick.services.books.api.request_bodies import parse_json_body
-from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable, parse_json_body
 from tallystick.services.books.api.route_terms import (
     ACCOUNT_REFUSALS,
     LOOKUP_REFUSALS,

@@ -1,10 +1,16 @@
-"""A database-backed queue of historical proof jobs, which another process runs and can retry after
-a crash.
+"""The queue of historical proof jobs, and the loop that starts their replay.
+
+The jobs can be slow, so they run in a low-priority subprocess. The queue is in the database, so a
+job is retried after a crash.
 """
 
+import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final
 
+import structlog
 from sqlalchemy import (
     Column,
     ColumnElement,
@@ -19,10 +25,12 @@ from sqlalchemy import (
     update,
 )
 
-from tallystick.network.wire.errors import Refused
+from tallystick.common.child_processes import tallystick_command
+from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
 from tallystick.services.books.index.block_store.block_ranges import is_following_feed
+from tallystick.services.db.connections import Database
 
 OPEN_MAX: Final = 100
 """Maximum number of pending jobs. A single replay completes all of them."""
@@ -47,6 +55,12 @@ PROOF_JOBS: Final = Table(
 `reached` is the replay's progress, and the job is complete when it equals `last`. `why` is the
 error message of a failed job.
 """
+POLL_INTERVAL_S: Final = 3.0
+"""Polling interval for pending jobs."""
+RETRY_S: Final = 60.0
+"""Retry delay after the subprocess fails."""
+
+log = structlog.get_logger("tallystick.books")
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,3 +148,35 @@ def _job_conditions(job: ProofJob) -> tuple[ColumnElement[bool], ...]:
 
 def _job_from_row(row: Row[Any]) -> ProofJob:
     return ProofJob(row.account, row.first, row.last, row.reached, row.why or "")
+
+
+async def run_proof_jobs(source: Path, database: Database) -> None:
+    """Run `tallystick books prove` whenever jobs are pending. Cancellation terminates the
+    subprocess.
+    """
+    while True:
+        pause_s = POLL_INTERVAL_S
+        try:
+            if await database.read(list_pending_proof_jobs):
+                exit_code = await _run_prover_process(source)
+                if exit_code:
+                    log.warning("historical proof generation failed", code=exit_code)
+                    pause_s = RETRY_S
+        except OperationalError as error:
+            log.warning("could not read the pending proof jobs", why=str(error))
+        await asyncio.sleep(pause_s)
+
+
+async def _run_prover_process(source: Path) -> int:
+    process = await asyncio.create_subprocess_exec(
+        *tallystick_command("books", "prove", "--config", str(source)),
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.DEVNULL,
+    )
+    try:
+        return await process.wait()
+    finally:
+        if process.returncode is None:
+            with suppress(ProcessLookupError):
+                process.terminate()
+            await process.wait()

@@ -31,11 +31,12 @@ from tallystick.services.books.queries.name_lookup import (
     lookup_account_number,
 )
 from tallystick.services.books.queries.statements import (
+    Turnover,
     build_empty_totals,
+    compute_turnover,
     fetch_period_balance_curve,
     fetch_statement_totals,
 )
-from tallystick.services.books.queries.turnover import Turnover, compute_turnover
 from tallystick.services.books.treasury.queues.queries import (
     Funds,
     list_queued_assets,

@@ -21,8 +21,8 @@ from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.payments import list_payments
 from tallystick.services.db.connections import open_database
 from tallystick.services.personal_data.tables import link_records
-from tallystick.services.relay.books_source import BooksSource
 from tallystick.services.relay.cloud_events import common_headers, encode_event, format_event_source
+from tallystick.services.relay.event_reader import BooksSource
 from tallystick.services.relay.event_reader import EventFilter as RelayWanted
 from tests.books.customers import BANK_VIEWER, build_books_with_two_customers
 

@@ -12,7 +12,7 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.compliance.cases.freezes import find_role_holder
-from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
+from tallystick.services.books.compliance.restrictions import list_active_restrictions
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.account_lookup import get_limit_usage
 from tallystick.services.books.queries.versions import ControlQuery

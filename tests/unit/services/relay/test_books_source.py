@@ -10,8 +10,7 @@ from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.network_check import WrongNetwork
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.db.connections import Database, open_database
-from tallystick.services.relay.books_source import BooksSource
-from tallystick.services.relay.event_reader import EventFilter
+from tallystick.services.relay.event_reader import BooksSource, EventFilter
 from tests.books.ledgers import build_everyday_scenario, load_books, make_test_genesis
 
 ALL_EVENTS = EventFilter(None, for_bank=True)

@@ -19,7 +19,7 @@ from tallystick.services.books.queries.bank_positions import (
     list_asset_supplies,
     list_bank_positions,
 )
-from tallystick.services.books.queries.point_in_time import snapshot_as_of
+from tallystick.services.books.queries.periods import snapshot_as_of
 from tests.books.ledgers import (
     ALDER,
     BIRCH,

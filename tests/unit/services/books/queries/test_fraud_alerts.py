@@ -34,7 +34,7 @@ from tallystick.services.books.database.visibility import (
     Viewer,
     ViewerSide,
 )
-from tallystick.services.books.queries.point_in_time import snapshot_as_of
+from tallystick.services.books.queries.periods import snapshot_as_of
 from tests.books.fraud_alert_scenario import (
     AMOUNT,
     MANY_PAYERS,

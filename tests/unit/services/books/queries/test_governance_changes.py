@@ -22,7 +22,7 @@ from tallystick.services.books.queries.governance_changes import (
     get_current_roles,
     list_governance_changes,
 )
-from tallystick.services.books.queries.point_in_time import snapshot_as_of
+from tallystick.services.books.queries.periods import snapshot_as_of
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CENTRAL, AccountHolder, FakeLedger
 from tests.unit.services.books.queries.conftest import RunQuery
 

@@ -16,9 +16,8 @@ from tallystick.services.books.queries.account_lookup import get_limit_usage
 from tallystick.services.books.queries.filters import PaymentQuery
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.payments import list_entries
-from tallystick.services.books.queries.point_in_time import snapshot_as_of
-from tallystick.services.books.queries.statements import fetch_statement_totals
-from tallystick.services.books.queries.turnover import compute_turnover
+from tallystick.services.books.queries.periods import snapshot_as_of
+from tallystick.services.books.queries.statements import compute_turnover, fetch_statement_totals
 from tallystick.services.db.connections import Database
 from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, load_books

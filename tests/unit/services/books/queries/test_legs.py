@@ -18,9 +18,9 @@ from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet, Period
 from tallystick.services.books.compliance.controls.limit_replay import replay_change
 from tallystick.services.books.compliance.holds.queries import query_held_payments
-from tallystick.services.books.compliance.restrictions.customers import find_customer
-from tallystick.services.books.compliance.restrictions.queries import (
+from tallystick.services.books.compliance.restrictions import (
     count_restrictions_by_bank,
+    find_customer,
     list_active_restrictions,
     list_restriction_history,
 )
@@ -44,8 +44,7 @@ from tallystick.services.books.queries.limit_findings import describe_limit_find
 from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.books.queries.payments import get_payment, get_payment_legs, list_entries
 from tallystick.services.books.queries.pending import PendingQuery, list_pending_payments
-from tallystick.services.books.queries.statements import fetch_statement_totals
-from tallystick.services.books.queries.turnover import compute_turnover
+from tallystick.services.books.queries.statements import compute_turnover, fetch_statement_totals
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after

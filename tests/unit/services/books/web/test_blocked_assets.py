@@ -16,7 +16,7 @@ from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.controls.pages import USAGE
 from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
 from tallystick.services.books.compliance.holds.queries import query_held_payments
-from tallystick.services.books.compliance.restrictions.queries import list_active_restrictions
+from tallystick.services.books.compliance.restrictions import list_active_restrictions
 from tallystick.services.books.compliance.screening.hits import (
     BlockedPayment,
     ListMatch,

@@ -8,7 +8,7 @@ import pytest
 
 from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.services.books.database.store import payment_references
-from tallystick.services.books.history import partial_search
+from tallystick.services.books.history import search as search_page
 from tallystick.services.books.web.formatting import abbreviate_id
 from tallystick.wallet.core.retry_ids import iter_retry_ids
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, FakeLedger
@@ -92,8 +92,8 @@ def test_partial_reference_finds_nothing_for_unauthorized_viewers(harness, scena
 
 
 def test_partial_search_reports_its_range_and_links_to_more(clerk, scenario, monkeypatch):
-    monkeypatch.setattr(partial_search, "PAGES_SCANNED_MAX", 1)
-    monkeypatch.setattr(partial_search, "LIMIT_MAX", len(PAYMENTS) - 1)
+    monkeypatch.setattr(search_page, "PAGES_SCANNED_MAX", 1)
+    monkeypatch.setattr(search_page, "LIMIT_MAX", len(PAYMENTS) - 1)
     page = clerk.open("/search?q=Miete")
     assert "Only payments since 5 Jan 2026" in page.text
     (next_link,) = page.links("/search?")

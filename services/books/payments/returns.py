@@ -1,9 +1,12 @@
-"""Finds how much of an incoming payment the payee's bank has returned with a pacs.004.
+"""Reports how much of an incoming payment the payee's bank has returned with a pacs.004.
 
 The bank pays a return from its own account, which the payee's token may not read. The payee learns
 only the amounts, which it needs to avoid refunding the payment a second time.
 """
 
+from typing import Final
+
+from aiohttp import web
 from sqlalchemy import select
 
 from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
@@ -11,18 +14,51 @@ from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.server.http.parameters import parse_path_bytes
+from tallystick.services.books.api.dependencies import read_as_viewer
+from tallystick.services.books.api.route_table import BooksRouteTable
+from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, MIN_HEIGHT_PARAM, READERS
+from tallystick.services.books.api.schemas import AsOf, Minor, Model
+from tallystick.services.books.api.serializers import serialize_as_of
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.gaps import require_no_blocking_gap
 from tallystick.services.books.queries.name_lookup import require_readable_account
 
 
+class Returned(Model):
+    """The amount of a payment that the account's bank has returned with a pacs.004."""
+
+    settled_minor: Minor
+    pending_minor: Minor
+    """Ordered but not final. It may still fail."""
+    as_of: AsOf
+
+
+ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
+
+
+@ROUTES.add(
+    "returned", "GET /v1/accounts/{account}/returns/{place}", READERS, query=MIN_HEIGHT_PARAM
+)
+async def get_returned_amounts(request: web.Request) -> Returned:
+    """Get the amount of an incoming payment that the account's bank has returned with a
+    pacs.004.
+    """
+    account = parse_path_bytes(request, "account", 20)
+    position = parse_position(request.match_info["place"])
+    totals, as_of = await read_as_viewer(request, fetch_return_totals, account, position)
+    settled_minor, pending_minor = map(str, totals)
+    return Returned(
+        settled_minor=settled_minor, pending_minor=pending_minor, as_of=serialize_as_of(as_of)
+    )
+
+
 def fetch_return_totals(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes, position: LedgerPosition
-) -> tuple[int, int, AsOf]:
+) -> tuple[int, int]:
     """Return the settled and the pending amount of a payment's returns, in minor units.
 
     Raises:
@@ -50,7 +86,7 @@ def fetch_return_totals(
         )
     return_ids = derive_return_ids(original.id)
     if not return_ids:
-        return 0, 0, snapshot.as_of
+        return 0, 0
     rows = snapshot.connection.execute(
         select(payments.payer, payments.status, payments.amount_minor)
         .join_from(snapshot.tables.payments, accounts, accounts.c.number == payments.payer)
@@ -69,4 +105,4 @@ def fetch_return_totals(
     pending_minor = sum(
         row.amount_minor for row in latest_by_payer.values() if row.status in INTERIM_STATUSES
     )
-    return settled_minor, pending_minor, snapshot.as_of
+    return settled_minor, pending_minor

@@ -1,7 +1,8 @@
-"""Queries for the restrictions on accounts and customers: those in force, and their history.
+"""Queries for restrictions and their history, and for the customers that they can apply to.
 
-Only the restricted account's bank and the supervisor see them. For any other viewer every result
-is empty, whether or not a restriction exists.
+A customer is a group of accounts that a bank has linked on the ledger. Only an account's bank and
+the supervisor see its restrictions and links. For any other viewer every result is empty, whether
+or not one exists.
 """
 
 from collections.abc import Sequence
@@ -14,10 +15,6 @@ from sqlalchemy import ColumnElement, and_, func, or_, select
 from tallystick.network.wire.transactions import Restrict, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.compliance.restrictions.customers import (
-    find_customer,
-    list_linked_accounts,
-)
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Page, Party
@@ -77,6 +74,46 @@ class IndexedRestriction:
     """With `asset`, the blocked amount."""
     payee: Party | None
     """For a screening hit, the payee of the rejected payment."""
+
+
+@dataclass(frozen=True, slots=True)
+class Customer:
+    """A bank's customer."""
+
+    bank: int
+    pseudonym: bytes
+    accounts: tuple[bytes, ...]
+    """In the order in which they were linked."""
+
+
+def find_customer(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> Customer | None:
+    """Return an account's customer, or None if it has none or the viewer may not know."""
+    links = snapshot.tables.controls.customers.c
+    link = snapshot.connection.execute(
+        select(links.bank, links.customer).where(
+            links.account == account, links.position <= snapshot.last_position
+        )
+    ).one_or_none()
+    if link is None:
+        return None
+    accounts = list_linked_accounts(snapshot, viewer, link.bank, link.customer)
+    return Customer(link.bank, link.customer, accounts) if accounts else None
+
+
+def list_linked_accounts(
+    snapshot: ReadSnapshot, viewer: Viewer, bank: int, pseudonym: bytes
+) -> tuple[bytes, ...]:
+    """Return a customer's accounts in the order of linking, or none if the viewer may not know."""
+    if not viewer.can_see_controls(ControlDetail.CUSTOMERS, bank):
+        return ()
+    links = snapshot.tables.controls.customers.c
+    conditions = (
+        links.bank == bank,
+        links.customer == pseudonym,
+        links.position <= snapshot.last_position,
+    )
+    query = select(links.account).where(*conditions).order_by(links.position, links.account)
+    return tuple(snapshot.connection.scalars(query))
 
 
 def list_active_restrictions(

@@ -1,1 +1,0 @@
-"""Queries for restrictions, and for the customers that they apply to."""

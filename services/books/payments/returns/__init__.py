@@ -1,1 +1,0 @@
-"""Queries and routes for returned payments."""
