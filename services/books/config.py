@@ -12,6 +12,8 @@ from tallystick.server.config import load_settings
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.server.ratelimit.settings import REQUESTS_PER_S_MAX, parse_route_limits
 from tallystick.services.books.database.time_zones import load_time_zone
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
 
 LogLevel = Literal["debug", "info", "warning", "error"]
 CACHE_MB_MAX: Final = 4_096
@@ -124,6 +126,14 @@ class BooksConfig:
 def load_config(path: Path) -> BooksConfig:
     """Load and validate a configuration file. Raises `OperationalError` listing every problem."""
     return load_settings(path, BooksConfig, _find_config_errors, normalize=_stringify_banks)
+
+
+def load_network(config: BooksConfig, source: Path) -> NetworkFile:
+    """Load the network file that `source` (books.toml) names, or raise `OperationalError`."""
+    try:
+        return NetworkFile.load(config.network)
+    except BadFile as error:
+        raise OperationalError(f"{source}: network: {error}") from None
 
 
 def _stringify_banks(document: dict[str, Any]) -> dict[str, Any]:

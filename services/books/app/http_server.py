@@ -42,7 +42,6 @@ from tallystick.services.books.app.api import (
 )
 from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.app.pages import register_pages
-from tallystick.services.books.app.reader import load_network
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.web3_route import ETHEREUM
 from tallystick.services.books.backup.key_reconciliation import (
@@ -52,7 +51,7 @@ from tallystick.services.books.backup.key_reconciliation import (
 from tallystick.services.books.compliance.cases.filing import run_alert_filing_loop
 from tallystick.services.books.compliance.controls.node_limits import UsageReader
 from tallystick.services.books.compliance.controls.pages import USAGE
-from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.config import BooksConfig, load_network
 from tallystick.services.books.database.cache.factory import open_query_cache
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.read_snapshot import Books

@@ -12,11 +12,9 @@ from typing import TypeVar
 
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.app.processes import open_books
-from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.config import BooksConfig, load_network
 from tallystick.services.books.database.network_check import WrongNetwork
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.wallet.errors import BadFile
-from tallystick.wallet.transport.network_file import NetworkFile
 
 T = TypeVar("T")
 
@@ -29,14 +27,6 @@ def open_books_reader(config: BooksConfig, source: Path) -> Books:
     """
     genesis = load_network(config, source).genesis
     return Books(open_books(config, source), genesis)
-
-
-def load_network(config: BooksConfig, source: Path) -> NetworkFile:
-    """Load the network file that `source` (books.toml) names, or raise `OperationalError`."""
-    try:
-        return NetworkFile.load(config.network)
-    except BadFile as error:
-        raise OperationalError(f"{source}: network: {error}") from None
 
 
 async def retry_until_success(

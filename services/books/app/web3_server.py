@@ -43,11 +43,10 @@ from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.app.api import build_middleware_dependencies
 from tallystick.services.books.app.credentials import load_credentials
 from tallystick.services.books.app.processes import open_books
-from tallystick.services.books.app.reader import load_network
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.status_handlers import report_readiness
 from tallystick.services.books.app.web3_route import ETHEREUM, RPC_HANDLER
-from tallystick.services.books.config import BooksConfig
+from tallystick.services.books.config import BooksConfig, load_network
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
