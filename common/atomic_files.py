@@ -139,9 +139,7 @@ def check_writable(path: Path, *, private: bool = False, replace: bool = True) -
 
 @contextmanager
 def _attribute_errors_to_path(path: Path) -> Iterator[None]:
-    """Re-raise any `OSError` with the path that the user gave, not a temporary file or link
-    target.
-    """
+    """Re-raise an `OSError` with the user's path instead of a temporary file or link target."""
     try:
         yield
     except OSError as error:
@@ -226,10 +224,7 @@ def _write_all(fd: int, content: bytes) -> None:
 
 
 def _resolve_target(path: Path, private: bool, replace: bool) -> tuple[Path, os.stat_result | None]:
-    """Return the resolved path and the existing file's status, if any.
-
-    Raises `OSError` if the file must not be overwritten.
-    """
+    """Return the real path and its status, if any. Raises `OSError` if it must not be replaced."""
     try:
         existing_stat = path.stat()
     except FileNotFoundError:
@@ -293,11 +288,7 @@ def _copy_ownership(fd: int, existing_stat: os.stat_result) -> None:
 
 
 def _publish_without_overwrite(temp_path: Path, target: Path) -> None:
-    """Atomically publish a temporary file under its final name, without overwriting an existing
-    file.
-
-    Raises `FileExistsError` if the name exists.
-    """
+    """Atomically give a temporary file its final name. Raises `FileExistsError` if it is taken."""
     try:
         os.link(temp_path, target)
     except OSError as error:
@@ -309,9 +300,7 @@ def _publish_without_overwrite(temp_path: Path, target: Path) -> None:
 
 
 def _write_in_place(target: Path, content: bytes, private: bool) -> None:
-    """Overwrite a file in place. Space is allocated first, so a full disk leaves the old
-    contents.
-    """
+    """Overwrite a file. Space is allocated first, so a full disk leaves the old contents."""
     fd = os.open(target, os.O_WRONLY | os.O_CLOEXEC)
     try:
         original_size = os.fstat(fd).st_size

@@ -98,10 +98,7 @@ def safe_output() -> Iterator[SafeStream]:
 
 
 def _reserve_standard_fds() -> None:
-    """Open the null device on any closed standard descriptor.
-
-    Otherwise a socket could get that descriptor number and receive printed output.
-    """
+    """Open the null device on closed standard descriptors, which a socket could otherwise get."""
     for fd in range(3):
         try:
             os.fstat(fd)

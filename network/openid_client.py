@@ -39,9 +39,7 @@ ERROR_CHARS_MAX: Final = 300
 
 @dataclass(frozen=True, slots=True)
 class ProviderEndpoints:
-    """An identity provider's endpoints, from its discovery document. Missing endpoints are
-    empty.
-    """
+    """The endpoints in an identity provider's discovery document. Missing ones are empty."""
 
     keys: str
     token: str = ""
@@ -103,9 +101,7 @@ class Issuer:
         self.endpoints: ProviderEndpoints | None = None
         """The most recently discovered endpoints, or None before the first discovery."""
         self.clock_ahead_s = 0.0
-        """How many seconds the provider's clock was ahead of the local clock at its last
-        response.
-        """
+        """Seconds by which the provider's clock was ahead of ours at its last response."""
         _check_https_url(url, "the issuer")
         _check_https_url(internal_url or url, "internal_url")
         self._proxy = proxy or os.environ.get(PROXY_VARIABLE, "").strip()
@@ -233,9 +229,7 @@ class Issuer:
         return response_body
 
     def _build_tls_context(self) -> ssl.SSLContext:
-        """Build a new TLS context for each request, so that renewed certificates apply
-        immediately.
-        """
+        """Build a TLS context. Each request gets its own, so renewed certificates apply at once."""
         try:
             context = ssl.create_default_context(cafile=self._authority)
             if self._certificate is not None:
@@ -303,9 +297,7 @@ async def _read_body(content: aiohttp.StreamReader, url: str) -> bytes:
 
 
 def _clock_skew_s(date: str | None) -> float:
-    """Return how many seconds an HTTP `Date` header is ahead of the local clock, or 0 if
-    invalid.
-    """
+    """Return the seconds by which a `Date` header is ahead of the local clock, or 0 if invalid."""
     with suppress(TypeError, ValueError):
         return parsedate_to_datetime(str(date)).timestamp() - time.time()
     return 0.0

@@ -41,9 +41,7 @@ BUDGETS: Mapping[Channel, ChannelBudget] = {
 }
 
 INVALID_MESSAGES_MAX = 8
-"""The number of invalid messages tolerated. The count drops by one every
-`INVALID_MESSAGE_DECAY_MS`.
-"""
+"""Invalid messages tolerated. The count drops by one every `INVALID_MESSAGE_DECAY_MS`."""
 
 INVALID_MESSAGE_DECAY_MS = 10_000
 
@@ -52,9 +50,7 @@ PEER_BAN_MS = 30_000
 
 
 class TokenBucket:
-    """A token bucket that can go into debt, so a large frame is accepted and paid for
-    afterwards.
-    """
+    """A token bucket that can go into debt, so a large frame is accepted and paid for later."""
 
     __slots__ = ("_rate", "_refilled_at_ms", "_tokens")
 
@@ -64,9 +60,7 @@ class TokenBucket:
         self._refilled_at_ms = now_ms
 
     def spend(self, amount: int, now_ms: int) -> int:
-        """Consume `amount` tokens, and return the milliseconds to wait (0 unless the bucket is in
-        debt).
-        """
+        """Consume `amount` tokens, and return the milliseconds to wait (0 unless in debt)."""
         tokens, rate = self._tokens, self._rate
         if now_ms > self._refilled_at_ms:
             tokens = min(
@@ -99,9 +93,7 @@ class PeerBudget:
         self.invalid_total = 0
 
     def spend(self, channel: Channel, frames: int, size: int, now_ms: int) -> int:
-        """Charge `frames` frames totalling `size` bytes, and return the milliseconds to pause
-        reading.
-        """
+        """Charge frames totalling `size` bytes, and return the milliseconds to pause reading."""
         byte_bucket, frame_bucket = self._buckets[channel]
         return max(byte_bucket.spend(size, now_ms), frame_bucket.spend(frames, now_ms))
 

@@ -80,9 +80,7 @@ class Outbox:
         queue.append((self._sequence, frame))
 
     def take_batch(self) -> list[bytes]:
-        """Remove and return the frames for the next message. The list is empty if nothing is
-        queued.
-        """
+        """Remove and return the frames for the next message, or none if nothing is queued."""
         if len(self._reliable) + len(self._best_effort) == 1:  # the usual case: a single vote
             self._size = 0
             _, frame = (self._reliable or self._best_effort).pop()

@@ -32,9 +32,7 @@ first block.
 
 
 def load_genesis(config: NodeConfig) -> Genesis:
-    """Load and validate the genesis document. Raises `OperationalError` if it is unreadable or
-    invalid.
-    """
+    """Load the genesis document. Raises `OperationalError` if it is unreadable or invalid."""
     try:
         genesis = genesis_from_json(decode_text(config.genesis.read_bytes()).encode())
     except (OSError, ValueError, Refused) as error:
@@ -49,9 +47,7 @@ def load_genesis(config: NodeConfig) -> Genesis:
 def load_checkpoint_signer(
     config: NodeConfig, genesis: Genesis, files: KeyFiles
 ) -> FileCheckpointSigner | None:
-    """Load this node's checkpoint signer, or return None if the network does not use
-    checkpoints.
-    """
+    """Load this node's checkpoint signer, or return None if the network has no checkpoints."""
     if not genesis.checkpoint_keys:
         return None
     if config.checkpoint_key is None:
@@ -128,9 +124,7 @@ def check_writable(path: Path, description: str) -> None:
 
 
 def check_free_space(folder: Path) -> None:
-    """Check that the disk for `folder` has enough free space to start a node. The folder need not
-    exist yet.
-    """
+    """Check that the disk for `folder`, which need not exist yet, has room to start a node."""
     existing_path = next(path for path in (folder, *folder.parents) if path.exists())
     stats = os.statvfs(existing_path)
     free_bytes = stats.f_bavail * stats.f_frsize

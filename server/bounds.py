@@ -1,11 +1,7 @@
-"""The limits of the HTTP API, with their units and rationale. Each is tested at and above its
-value.
-"""
+"""The limits of the HTTP API, with units and reasons. Each is tested at and above its value."""
 
 BODY_BYTES_MAX = 4 * 1024 * 1024
-"""Maximum size of a request body. 2,000 typical transactions take 0.6 MB in binary and 1.2 MB as
-JSON.
-"""
+"""Maximum size of a request body. 2,000 typical transactions take 0.6 MB, or 1.2 MB as JSON."""
 
 READING_BYTES_MAX = 64 * 1024 * 1024
 """Maximum total size of request bodies in memory. A body counts from its first byte until the
@@ -18,9 +14,7 @@ uploads could take 4 GB.
 """
 
 ANSWER_READ_S = 60.0
-"""Time limit for a client to read a response or one backup chunk. Enough for 16 MB at 2.2
-Mbit/s.
-"""
+"""Time for a client to read a response or one backup chunk. Enough for 16 MB at 2.2 Mbit/s."""
 
 ANSWERING_BYTES_MAX = 256 * 1024 * 1024
 """Maximum total size of responses that clients have not read yet."""
@@ -42,9 +36,7 @@ TIMEOUT_MS_MAX = 60_000
 """Maximum time that a submission may wait. After that, the client queries by account and id."""
 
 TIMEOUT_MS_DEFAULT = 10_000
-"""Default wait time of a submission. Finality takes milliseconds, but a view change takes
-seconds.
-"""
+"""Default wait of a submission. Finality takes milliseconds, but a view change takes seconds."""
 
 BODY_READ_S = 10.0
 """Time limit for receiving a request body. Enough for 4 MB at 3.4 Mbit/s."""
@@ -68,17 +60,13 @@ for other clients.
 """
 
 WAITING_MAX = 1_024
-"""Maximum submissions waiting for a result across all principals. Each keeps its transactions in
-memory.
-"""
+"""Maximum waiting submissions across all principals. Each keeps its transactions in memory."""
 
 WAITING_PER_PRINCIPAL_MAX = 256
 """Per-principal share of `WAITING_MAX`, so that one bank cannot take all of it."""
 
 REFUSAL_DELAY_S = 0.1
-"""Delay before refusing a rate-limited request, which allows ten refusals per second per
-connection.
-"""
+"""Delay before refusing a rate-limited request. A connection gets ten refusals per second."""
 
 LOOKUPS_PER_S_MAX = 1_000
 """Maximum ledger lookups per second and principal for transactions that were refused for lack of
@@ -95,9 +83,7 @@ TOKEN_BYTES_MAX = 8_000
 """
 
 TOKEN_CACHE_MAX = 4_096
-"""Maximum number of cached verified tokens. Verification takes about 120 µs and a cache hit 0.2
-µs.
-"""
+"""Maximum cached verified tokens. Verification takes about 120 µs and a cache hit 0.2 µs."""
 
 ACCOUNTS_PER_PRINCIPAL_MAX = 100
 """Maximum accounts listed for one token or certificate (5,700 bytes in a token). A client that

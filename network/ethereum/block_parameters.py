@@ -21,9 +21,7 @@ _FILTER_FIELDS: Final = frozenset({"fromBlock", "toBlock", "address", "topics", 
 
 
 def resolve_height(reader: LedgerReader, param: object) -> int:
-    """Resolve a block number, tag or hash to a height. Raises `RpcError` if there is no such
-    block.
-    """
+    """Return the height of a block number, tag or hash. Raises `RpcError` for an unknown block."""
     if param is None or param in LATEST_TAGS:
         return reader.height
     if param == "earliest":
@@ -76,10 +74,7 @@ def _resolve_range_bound(reader: LedgerReader, param: object) -> int:
 def _parse_filter_selectors(
     codes: Mapping[bytes, str], param: Mapping[Any, Any]
 ) -> tuple[frozenset[str] | None, frozenset[bytes] | None, frozenset[bytes] | None]:
-    """Return the sets of assets, payers and payees that an Ethereum log filter selects.
-
-    None in place of a set matches any value.
-    """
+    """Return the assets, payers and payees that a log filter selects. None matches any value."""
     addresses = _parse_hex_value_set(param.get("address"), "address", 20)
     topics = param.get("topics") or []
     if not isinstance(topics, list | tuple) or len(topics) > 4:

@@ -26,9 +26,7 @@ NO_COIN = (
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """A requested ERC-20 `transfer` whose Ethereum addresses are not yet mapped to ledger
-    accounts.
-    """
+    """A requested ERC-20 `transfer` whose addresses are not yet mapped to ledger accounts."""
 
     payer: bytes | None
     """The transaction's `from` address, if any."""
@@ -53,9 +51,7 @@ def decode_contract_call(assets: AssetRegistry, transaction: object) -> tuple[st
 
 
 def decode_transfer_order(assets: AssetRegistry, transaction: Mapping[str, Any]) -> Order:
-    """Decode an Ethereum transaction as an ERC-20 transfer, or raise `RpcError` if it is not
-    one.
-    """
+    """Decode a transaction as an ERC-20 transfer, or raise `RpcError` if it is not one."""
     contract_call = decode_contract_call(assets, transaction)
     if contract_call is None:
         raise revert_error(

@@ -41,9 +41,7 @@ class AssetRegistry:
         self.codes: Mapping[bytes, str] = {
             self.contract_address(code): code for code in self.exponents
         }
-        """The asset code for each contract address, in genesis order and then in registration
-        order.
-        """
+        """The asset code for each contract address, in the order of registration."""
 
     def register(self, codes: Iterable[str]) -> None:
         """Register assets that were added after genesis. Known assets are ignored."""

@@ -44,9 +44,7 @@ class FilterQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
 @dataclass(frozen=True, slots=True)
 class FilterChanges:
-    """A batch of a filter's new logs or blocks, with the height of the last block that was
-    searched.
-    """
+    """A batch of a filter's new logs or blocks, with the last height that was searched."""
 
     height: int
     found: list[Any]
@@ -65,9 +63,7 @@ def parse_filter_query(param: object) -> FilterQuery:
 def fetch_filter_changes(
     reader: LedgerReader, assets: AssetRegistry, query: FilterQuery, after: int
 ) -> FilterChanges:
-    """Return a filter's new logs or blocks since a given block height, as many as fit in one
-    response.
-    """
+    """Return a filter's logs or blocks above height `after`, as many as fit in one response."""
     if after >= reader.height:
         return FilterChanges(after, [])
     first_height = after + 1
@@ -138,9 +134,7 @@ class FilterRegistry:
         return "0x" + content.hex()
 
     def find(self, filter_id: object) -> tuple[FilterQuery, int]:
-        """Return a filter's query and cursor height, or raise `RpcError` if the filter is
-        unknown.
-        """
+        """Return a filter's query and cursor height. Raises `RpcError` for an unknown filter."""
         decoded = _decode_filter_id(filter_id)
         cursor = self._cursors.get(cast("str", filter_id), decoded.after)
         if cursor is None:
@@ -181,10 +175,7 @@ class FilterMethods:
     """The JSON-RPC methods that create, poll and uninstall filters."""
 
     def __init__(self, assets: AssetRegistry, new_nonce: Callable[[], bytes]) -> None:
-        """Map the JSON-RPC filter method names to their handlers.
-
-        `new_nonce` must return new random bytes on each call. They make filter ids unique.
-        """
+        """`new_nonce` must return new random bytes on each call. They make filter ids unique."""
         self._assets = assets
         self._new_nonce = new_nonce
         self._filters = FilterRegistry()
@@ -216,9 +207,7 @@ class FilterMethods:
         return changes.found
 
     def _get_filter_logs(self, reader: LedgerReader, params: Sequence[Any]) -> list[Any]:
-        """Return all of a filter's logs since its first block, including those already
-        delivered.
-        """
+        """Return all logs since the filter's first block, including those already delivered."""
         filter_id = _first_param(params)
         query, _ = self._filters.find(filter_id)
         log_query = parse_log_filter(reader, self._assets, query.filter)

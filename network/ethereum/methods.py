@@ -41,9 +41,7 @@ from tallystick.network.proofs.receipt_batches import BATCH_SIZE_MAX
 Params: TypeAlias = Sequence[Any]
 
 NEEDS_LEDGER: Final = object()
-"""The sentinel that `MethodDispatcher.dispatch_without_ledger` returns when a request needs the
-ledger.
-"""
+"""What `MethodDispatcher.dispatch_without_ledger` returns if a request needs the ledger."""
 FEE_HISTORY_BLOCKS_MAX: Final = 1_024
 """The maximum number of blocks in one `eth_feeHistory` response, as on other Ethereum nodes."""
 
@@ -72,15 +70,10 @@ _METADATA_FUNCTIONS: Final = (Function.NAME, Function.SYMBOL, Function.DECIMALS)
 
 
 class MethodDispatcher:
-    """The JSON-RPC method dispatcher for one network. New assets can be registered while it
-    runs.
-    """
+    """Dispatches JSON-RPC methods for one network. Assets can be registered while it runs."""
 
     def __init__(self, assets: AssetRegistry, version: str, new_nonce: Callable[[], bytes]) -> None:
-        """Map the supported JSON-RPC method names to their handlers or constant results.
-
-        `new_nonce` must return new random bytes on each call, for filter ids and nonces.
-        """
+        """`new_nonce` must return new random bytes on each call, for filter ids and nonces."""
         self._assets = assets
         self._new_nonce = new_nonce
         self._constant_results: Mapping[str, object] = {
@@ -139,10 +132,7 @@ class MethodDispatcher:
         raise unsupported_method_error(method)
 
     def _handle_metadata_call(self, param: object) -> object:
-        """Answer an `eth_call` for an asset's name, symbol or decimals without reading the ledger.
-
-        Returns `NEEDS_LEDGER` for any other call.
-        """
+        """Answer a call for an asset's name, symbol or decimals, or return `NEEDS_LEDGER`."""
         decoded = contract_calls.decode_contract_call(self._assets, param)
         if decoded is None:  # the asset may have been added recently
             return NEEDS_LEDGER
@@ -186,9 +176,7 @@ class MethodDispatcher:
         )
 
     def _get_code(self, reader: LedgerReader, params: Params) -> str:
-        """Handle `eth_getCode`. Assets return the INVALID opcode, so libraries see a deployed
-        contract.
-        """
+        """Return the INVALID opcode for an asset, so that libraries see a deployed contract."""
         resolve_height(reader, _get_param(params, 1))
         return (
             "0xfe"
@@ -255,19 +243,13 @@ def unsupported_method_error(method: str) -> RpcError:
 
 
 def _get_account_opening(reader: LedgerReader, params: Params) -> object:
-    """Handle `tallystick_opened`: return the position at which an account was opened, or null.
-
-    Takes [account]. A position has the form 48210-17.
-    """
+    """Return the position, such as 48210-17, at which [account] was opened, or null."""
     position = reader.find_opening_position(parse_data(_get_param(params, 0), "The account", 20))
     return None if position is None else f"{position[0]}-{position[1]}"
 
 
 def _get_proofs(reader: LedgerReader, params: Params) -> str:
-    """Handle `tallystick_proofs`: return encoded `PaymentProofs` for payments and blocks.
-
-    Takes [[[height, index], …], [height, …]].
-    """
+    """Return encoded `PaymentProofs` for [[[height, index], …], [height, …]]."""
     try:
         positions = msgspec.convert(_get_param(params, 0), list[tuple[int, int]])
         heights = msgspec.convert(_get_param(params, 1) or [], list[int])
@@ -293,11 +275,7 @@ def _get_payee(reader: LedgerReader, params: Params) -> object:
 
 
 def _get_payer(reader: LedgerReader, params: Params) -> object:
-    """Handle `tallystick_payer`: return the account that a key pays from, and its permanent
-    address.
-
-    Takes [address of the key, account or null].
-    """
+    """Return the paying account and its permanent address for [key's address, account or null]."""
     account_param = _get_param(params, 1)
     if account_param is None:
         holder = resolve_payer(reader, parse_data(_get_param(params, 0), "The address", 20))

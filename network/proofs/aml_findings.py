@@ -97,9 +97,7 @@ def blinds_for(seeds_and_digests: Sequence[bytes]) -> list[bytes]:
 
 
 def matches_commitment(disclosed: ShownFindings, findings_hash: bytes) -> bool:
-    """Return whether disclosed AML findings match the hash that the payment's outcome stores for
-    them.
-    """
+    """Return whether disclosed AML findings match the hash in the payment's outcome."""
     return commitments_to([SHOWN_FINDINGS.encode(disclosed)]) == [findings_hash]
 
 

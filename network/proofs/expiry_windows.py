@@ -33,9 +33,7 @@ digest.
 TOOK_ID: Final = b"\x01"
 """The entry flag for an authorized transaction that was the first to use its (account, id)."""
 ID_TAKEN: Final = b"\x02"
-"""The entry flag for an authorized transaction that was rejected because its id was already
-used.
-"""
+"""The entry flag for an authorized transaction that was rejected because its id was in use."""
 WAITS: Final = b"\x03"
 """Like `TOOK_ID`, for a held payment. The hold ends at the latest when this window closes."""
 ATTESTS: Final = b"\x04"
@@ -56,9 +54,7 @@ def window_key(start_ms: int) -> bytes:
 
 
 def window_start(time_ms: int, window_ms: int) -> int:
-    """Round a transaction deadline down to the start of its fixed-length period (its expiry
-    window).
-    """
+    """Round a transaction deadline down to the start of its fixed-length expiry window."""
     return time_ms - time_ms % window_ms
 
 
@@ -79,9 +75,7 @@ class OpenWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
     count: U64
     blocks: U64
-    """The number of blocks that added entries, which is also the next row number in a node's
-    storage.
-    """
+    """The number of blocks that added entries, which is also a node's next row number."""
     running: Hash
 
 
@@ -111,9 +105,7 @@ class WindowsMark(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
     oldest_ms: U64
     """The oldest window that is not closed yet."""
     current_ms: U64
-    """The window that contains the last block's time. Older windows can no longer receive
-    entries.
-    """
+    """The window that contains the last block's time. Older windows receive no more entries."""
     newest_ms: U64
     """The newest window that has any entries, or 0 if there is none."""
     hashed: U64

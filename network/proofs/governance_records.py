@@ -198,10 +198,7 @@ class TierRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
 
 class RoleRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The state record of which account holds a governance role.
-
-    Its key is `role/` ‖ role name.
-    """
+    """Records which account holds a governance role. Its state key is `role/` ‖ role name."""
 
     format: Literal[1]
     holder: Bytes20

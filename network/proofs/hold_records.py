@@ -26,9 +26,7 @@ DuePosition = tuple[TimeMs, U64]
 
 
 class FirstApproval(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The first approval of a payment under dual approval: the reviewer's account and signing
-    keys.
-    """
+    """The reviewer's account and signing keys in a payment's first of two approvals."""
 
     account: Bytes20
     keys: Annotated[tuple[KeyBytes, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
@@ -87,7 +85,5 @@ def held_payment_key(participant: int, digest: bytes) -> bytes:
 
 
 def attestation_key(service: bytes, digest: bytes) -> bytes:
-    """Return the state key of an attestation, given the service's account and the payment's
-    digest.
-    """
+    """Return the state key of the attestation that a service's account gave for a payment."""
     return ATTESTED + service + digest

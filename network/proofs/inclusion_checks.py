@@ -20,9 +20,7 @@ from tallystick.network.wire.transactions.codec import (
 
 
 def build_inclusion_steps(receipt: Receipt) -> tuple[Step, Step]:
-    """Return the steps that check the inclusion of the transaction and of its outcome in the
-    block.
-    """
+    """Return the steps that check that the block includes the transaction and its outcome."""
     outcome = receipt.outcome
     root = receipt.block.result.receipts_root
 

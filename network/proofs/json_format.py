@@ -203,9 +203,7 @@ def is_absence(data: bytes) -> bool:
 
 
 def absence_to_document(absence: NonInclusionProof) -> Document:
-    """Convert a non-inclusion proof to a JSON object. Raises `Refused` for unrepresentable
-    values.
-    """
+    """Convert a non-inclusion proof to a JSON object. Raises `Refused` if that is impossible."""
     document = to_document(absence)
     document["transaction"] = _raw_transaction_to_document(absence.transaction)
     return {"format": ABSENCE_FORMAT} | document
@@ -260,9 +258,7 @@ def parse_proof_json(data: bytes) -> object:
 
 
 def _extract_proof_fields(document: object, format_: str) -> dict[str, object]:
-    """Check a JSON proof's format tag and return its fields, with the transaction as hex-encoded
-    bytes.
-    """
+    """Check a proof's format tag and return its fields, with the encoded transaction in hex."""
     fields = dict(_require_object(document, "the document"))
     if fields.pop("format", None) != format_:
         raise Refused(RejectReason.MALFORMED, f"the document's format is not {format_}")

@@ -33,9 +33,7 @@ ENTRY_BYTES: Final = 2 + LINK_BYTES
 """The size of a bundle entry: a 2-byte length followed by a block hash."""
 
 Fetch = Callable[[str], bytes]
-"""A function that returns the file at a path in the log. May raise `Refused` or
-`OperationalError`.
-"""
+"""Returns the file at a path in the log. May raise `Refused` or `OperationalError`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,9 +133,7 @@ class TileLog(MerkleProver):
         )
 
     def read_block_hash(self, height: int) -> bytes:
-        """Read the hash of the block at `height` from the log's static files, without verifying
-        it.
-        """
+        """Read the unverified hash of the block at `height` from the log's static files."""
         invariant(0 <= height < self.size, "the height is beyond the end of the log", height=height)
         index, offset = divmod(height, WIDTH)
         tile = Tile(level=None, index=index, width=min(WIDTH, self.size - index * WIDTH))
@@ -178,10 +174,7 @@ class TileLog(MerkleProver):
         return content
 
     def _fetch_from_full_tile(self, tile: Tile) -> bytes:
-        """Fetch the completed version of a partly filled tile, and cut it to the requested length.
-
-        Returns empty bytes if the completed tile is unavailable.
-        """
+        """Fetch a partial tile from its completed version, or return b"" if that is unavailable."""
         full_tile = replace(tile, width=WIDTH)
         try:
             content = self._fetch(full_tile.path)

@@ -101,9 +101,7 @@ class MerkleProver:
     size: int
 
     def _subtree_root(self, depth: int, position: int) -> bytes:
-        """Return the root of the complete subtree of 2^depth leaves that starts at
-        position·2^depth.
-        """
+        """Return the root of the complete subtree of 2^depth leaves from position·2^depth."""
         raise NotImplementedError
 
     def root(self, size: int | None = None) -> bytes:
@@ -322,9 +320,7 @@ class Peaks:
         self.size = size
 
     def subtree_root_at_depth(self, depth: int) -> bytes:
-        """Return the stored root of the complete subtree with 2^depth leaves, or empty bytes if
-        none.
-        """
+        """Return the stored root of the complete subtree with 2^depth leaves, or b"" if none."""
         return self._roots_by_depth.get(depth, b"")
 
     def to_bytes(self) -> bytes:

@@ -92,9 +92,7 @@ class Payment:
 
 
 class PaymentFields:
-    """A mixin that exposes the fields of `payment` as properties, which are None for
-    non-payments.
-    """
+    """Exposes the fields of `payment` as properties, which are None for non-payments."""
 
     __slots__ = ()
 
@@ -355,9 +353,7 @@ def to_payment_id(id_: object) -> PaymentId:
 
 
 def describe_value_type(value: object) -> str:
-    """Describe a wrongly typed value for an error message, such as "the float 12.5" or "a
-    PosixPath".
-    """
+    """Describe a wrongly typed value for a message, such as "the float 12.5" or "a PosixPath"."""
     type_name = type(value).__name__
     if isinstance(value, Number):
         return f"the {type_name} {value!r}"

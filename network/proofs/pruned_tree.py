@@ -40,9 +40,7 @@ class PrunedTree(MerkleProver):
 
 
 def gap_roots(leaves: Sequence[bytes], kept_indexes: Sequence[int]) -> bytes:
-    """Return the concatenated hashes that replace all leaves but those at the `kept_indexes`
-    indexes.
-    """
+    """Return the concatenated hashes that replace all leaves but those at `kept_indexes`."""
     hashes = leaf_hashes(leaves) if kept_indexes else []
     return b"".join(
         merkle_root(hashes[position << depth : position + 1 << depth])

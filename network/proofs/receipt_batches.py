@@ -54,9 +54,7 @@ def pack_proofs(receipts: Iterable[Receipt], blocks: Sequence[BlockProof] = ()) 
 
 
 def unpack_receipts(proofs: PaymentProofs, verifier: Verifier | None = None) -> Iterator[Receipt]:
-    """Yield each payment's receipt. Receipts of one block share a proof, which is verified only
-    once.
-    """
+    """Yield each payment's receipt. Receipts of one block share a proof, which is verified once."""
     for statement_block in proofs.payments:
         block = build_standalone_block_proof(proofs, statement_block.block, verifier)
         for entry in statement_block.entries:

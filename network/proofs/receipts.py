@@ -331,9 +331,7 @@ def build_bundle_item(
 
 
 def build_receipt(transaction: bytes, block: BlockProof, item: BundleItem) -> Receipt:
-    """Assemble an unverified receipt from a transaction, its outcome and paths, and its block's
-    proof.
-    """
+    """Assemble an unverified receipt from a transaction, its outcome, paths and block proof."""
     paths = item.transaction_path, item.outcome_path
     if isinstance(item, BundleItem2):
         return Receipt2(2, transaction, item.outcome, *paths, block, item.findings)

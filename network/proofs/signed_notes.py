@@ -107,9 +107,7 @@ def parse_vkey(text: str) -> NoteKey:
 
 
 def is_valid_key_name(name: str) -> bool:
-    """Return whether a key name is non-empty and has no spaces, plus signs or control
-    characters.
-    """
+    """Return whether a key name is non-empty, without spaces, plus signs or control characters."""
     return (
         name != ""
         and "+" not in name
@@ -157,9 +155,7 @@ def verify_note_signatures(note: SignedNote, keys: Iterable[NoteKey]) -> list[No
 
 
 def find_cosignature_time_s(note: SignedNote, witness: NoteKey) -> int | None:
-    """Return the Unix time of a witness's cosignature without verifying it, or None if there is
-    none.
-    """
+    """Return the unverified Unix time of a witness's cosignature, or None if there is none."""
     for line in note.lines:
         if (line.name, line.key_id) == (witness.name, witness.id) and len(line.signature) == 72:
             return int.from_bytes(line.signature[:8], "big")

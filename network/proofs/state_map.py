@@ -228,9 +228,7 @@ class StateMap:
         return self._tip.size
 
     def load(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
-        """Replace the map's contents with (key hash, leaf hash) pairs, with unique keys in any
-        order.
-        """
+        """Replace the contents with (key hash, leaf hash) pairs, with unique keys in any order."""
         parts = _group_by_first_byte(pairs)
         self._tip = _load_incrementally(parts) if COMPILED else _load_bottom_up(parts)
 
@@ -247,9 +245,7 @@ class StateMap:
             fail_invariant(str(error))
 
     def commit(self, layer: Layer) -> None:
-        """Commit a pending version of the Merkle tree. It must build directly on the committed
-        version.
-        """
+        """Commit a pending version of the tree. It must build directly on the committed one."""
         invariant(layer.parent is self._tip, "the layer does not sit directly on the committed map")
         layer.commit()
         self._tip = layer
@@ -264,9 +260,7 @@ class StateMap:
         return _find_entry_offset(BUCKET_PREFIX + self._tip.path(key_hash)[0], key_hash) >= 0
 
     def iter_pairs(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield all committed (key hash, leaf hash) pairs in ascending order, as accepted by
-        `load`.
-        """
+        """Yield all committed (key hash, leaf hash) pairs in ascending order."""
         next_key = 0
         while next_key < _MARKER_BIT:
             bucket, steps = self._tip.path(next_key.to_bytes(32, "big"))
@@ -281,9 +275,7 @@ class StateMap:
 
 
 def _load_incrementally(parts: list[bytearray]) -> Layer:
-    """Build the state's Merkle tree one batch of entries at a time, freeing each batch after
-    use.
-    """
+    """Build the Merkle tree one batch of entries at a time, freeing each batch after use."""
     tip = Layer()
     while parts:
         part = parts.pop()

@@ -51,9 +51,7 @@ def bucket_hash(entries: bytes) -> bytes:
 
 
 def inner_hash(node: bytes) -> bytes:
-    """Return the hash of an inner node, given as an 8-byte key count followed by 16 child
-    hashes.
-    """
+    """Return the hash of an inner node, given as an 8-byte key count and 16 child hashes."""
     return sha256(INNER_PREFIX + node).digest()
 
 

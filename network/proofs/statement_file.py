@@ -302,9 +302,7 @@ def compute_asset_totals(statement: ProvenStatement) -> tuple[AssetTotals, ...]:
 
 
 def decode_account_contents(value: bytes | None) -> AccountContents:
-    """Decode an account record. None, for an account that did not exist yet, gives an empty
-    account.
-    """
+    """Decode an account record. None (an account that did not exist yet) gives an empty one."""
     if value is None:
         return AccountContents(1, 0, 0, 0, 0, (), (), ())
     return ACCOUNT_CONTENTS.decode_trusted(value)  # the bytes come from a certified state

@@ -145,9 +145,7 @@ class TimedMovement(NamedTuple):
 
 
 class _StatementChecker:
-    """The checks of one statement. They must run in order, because each relies on the earlier
-    ones.
-    """
+    """The checks of one statement. They must run in order, because each relies on earlier ones."""
 
     def __init__(self, verifier: Verifier, statement: ProvenStatement) -> None:
         self._verifier, self._statement = verifier, statement
@@ -361,9 +359,7 @@ class _StatementChecker:
         return self._verifier.attach_steps(block, self._statement.epochs)
 
     def _iter_intervals(self) -> Iterator[tuple[int, int, list[TimedMovement]]]:
-        """Yield each interval of the statement: the indexes of two account snapshots and the
-        payments between them.
-        """
+        """Yield the indexes of each two consecutive records, and the payments between them."""
         boundaries = [
             bisect_right(self._movements, header.height, key=lambda movement: movement.height)
             for header in self.headers

@@ -64,9 +64,7 @@ class MemberSet:
 
     @classmethod
     def of(cls, members: EpochMembers, engine: EngineName) -> "MemberSet":
-        """Build the validator set of a later epoch. Raises `Refused(BAD_FIELD)` if it is
-        invalid.
-        """
+        """Build a later epoch's validator set. Raises `Refused(BAD_FIELD)` if it is invalid."""
         vote_keys = {member.id: member.vote_key for member in members.members}
         if len(vote_keys) != len(members.members):
             raise Refused(RejectReason.BAD_FIELD, "two members share an id")

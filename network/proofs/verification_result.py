@@ -16,15 +16,11 @@ from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 
 EXIT_VERIFIED: Final = 0
-"""The exit code for a valid proof of a final outcome: settled, rejected, expired or never
-ordered.
-"""
+"""Exit code for a valid proof of a final outcome: settled, rejected, expired or never ordered."""
 EXIT_NOT_VERIFIED: Final = 1
 """The exit code for a proof that is invalid or unreadable."""
 EXIT_INTERIM: Final = 3
-"""The exit code for a valid proof of an interim outcome. The payment was still pending at that
-height.
-"""
+"""Exit code for a valid proof that the payment was still pending at the proof's height."""
 
 T = TypeVar("T")
 Step: TypeAlias = tuple[str, Callable[[], str]]

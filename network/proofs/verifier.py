@@ -177,9 +177,7 @@ class Verifier:
     )
 
     def __init__(self, genesis: Genesis) -> None:
-        """Create a verifier. Raises `Refused(BAD_FIELD)` if `genesis` has no valid validator
-        set.
-        """
+        """Raises `Refused(BAD_FIELD)` if `genesis` has no valid validator set."""
         genesis_digest = genesis_hash(genesis)
         self.genesis = genesis
         self.chain = chain_of(genesis_digest)
@@ -192,9 +190,7 @@ class Verifier:
         keys = tuple(checkpoint_key.key for checkpoint_key in genesis.checkpoint_keys)
         self._newest_members = EpochMembers(0, genesis.members, keys)
         self._epochs: tuple[EpochStep, ...] | None = ()
-        """The validator set changes that lead to `_members`, or None if the last ones failed to
-        verify.
-        """
+        """The validator set changes that lead to `_members`. None if the last ones were invalid."""
         self._block: BlockProof | None = None
         self._block_checks: tuple[Check, ...] = ()
 
@@ -242,9 +238,7 @@ class Verifier:
         return replace(result, payment=payment, legs=legs, counterparty_legs=counterparty_legs)
 
     def verify_expected_payment(self, verdict: Verdict, expected: ExpectedPayment) -> Verdict:
-        """Extend a receipt's verification result with checks that the payment settled and is the
-        expected one.
-        """
+        """Extend a receipt's verdict with checks that the expected payment has settled."""
         if not verdict.ok or not expected.field_names:
             return verdict
 

@@ -43,9 +43,7 @@ _log = structlog.get_logger("link")
 
 
 class PeerSink(Protocol):
-    """The receiver of peer frames and events. Called on the event loop thread, never after
-    `stop`.
-    """
+    """Receives peer frames and events. Called on the event loop thread, never after `stop`."""
 
     def on_peer_up(self, peer: NodeId) -> None: ...
 
@@ -157,10 +155,7 @@ class PeerConnection:
                 busy_ms = 0
 
     def _handle_message(self, message: bytes, now_ms: int) -> int:
-        """Deliver the frames of one WebSocket message from the peer to the node.
-
-        Returns the milliseconds to pause reading, which enforces the peer's rate limit.
-        """
+        """Deliver a message's frames, and return the milliseconds to pause for the rate limit."""
         try:
             frames = unpack_frames(message)
         except Refused as error:
@@ -213,9 +208,7 @@ class PeerConnection:
         return 0
 
     def blame(self, description: str) -> None:
-        """Count an invalid message against this peer, after the node's protocol logic rejected its
-        frame.
-        """
+        """Count an invalid message against this peer, after the core has rejected its frame."""
         self._record_invalid_message(description)
 
 

@@ -15,9 +15,7 @@ class Peer:
     node: NodeId
     name: str
     tls_key_hash: bytes
-    """The 32-byte pinned key hash, from genesis for validators and from the configuration for
-    observers.
-    """
+    """The 32-byte pinned key hash: from genesis for validators, and configured for observers."""
     certificate_pem: str
     host: str = ""
     port: int = 0
@@ -28,9 +26,7 @@ class Peer:
 
 
 def find_pinned_certificate_error(peer: Peer) -> str | None:
-    """Return an error message if a peer's certificate is unusable or has the wrong key, else
-    None.
-    """
+    """Return why a peer's certificate is unusable or has the wrong key, or None if it is valid."""
     if peer.certificate_error:
         return peer.certificate_error
     try:

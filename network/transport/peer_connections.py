@@ -105,9 +105,7 @@ class ListenAddress:
 
     host: str
     port: int
-    """The TCP port. If 0, the operating system chooses one, which is available as
-    `PeerConnections.port`.
-    """
+    """If 0, the operating system chooses one, which is available as `PeerConnections.port`."""
 
 
 @dataclass(slots=True)
@@ -406,10 +404,7 @@ class PeerConnections:
         return await self._run_connection(socket, peer.node, is_reverse)
 
     async def _connect(self, session: ClientSession, peer: Peer) -> ClientWebSocketResponse[bool]:
-        """Open a WebSocket to a peer.
-
-        If the peer refuses because this node was removed from the validator set, record that.
-        """
+        """Open a WebSocket to a peer, and record it if the peer reports this node's removal."""
         try:
             return await connect(session, peer.host, peer.port, upgrade_s=UPGRADE_SECONDS_MAX)
         except WSServerHandshakeError as error:
@@ -548,9 +543,7 @@ class PeerConnections:
             _log.warning(event, peer=node, why=reason)
 
     def _replace_connection(self, node: NodeId, connection: PeerConnection) -> None:
-        """Register a peer's new connection, and close any older connection to that peer as
-        stale.
-        """
+        """Register a peer's new connection, and close any older one as stale."""
         previous = self._connections.pop(node, None)
         if previous is not None:
             previous.close("replaced by a newer connection from the peer")
@@ -565,9 +558,5 @@ class PeerConnections:
 
     @staticmethod
     def _is_validator(node: NodeId) -> bool:
-        """Return whether a peer is a validator, whose connects and disconnects are reported to the
-        node.
-
-        The node's core receives no such events for observers.
-        """
+        """Return whether a peer is a validator. The core gets no events for observers."""
         return get_role(node) is Role.MEMBER

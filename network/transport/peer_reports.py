@@ -36,9 +36,7 @@ async def send_report(request: web.Request, report: bytes) -> web.StreamResponse
 async def receive_report(
     session: ClientSession, host: str, port: int, tls_key_hash: bytes, subject: int
 ) -> bytes | None:
-    """Ask the node with this TLS key for a report on node `subject`. Return None if none arrives in
-    time.
-    """
+    """Return the report on `subject` from the node with this TLS key, or None on failure."""
     path = f"{REPORT_PATH}/{subject}"
     try:
         async with asyncio.timeout(REPORT_SECONDS_MAX):

@@ -72,7 +72,5 @@ def compute_link(header: Header, result: Result) -> Link:
 
 
 def genesis_link(genesis_hash: bytes, state_root: bytes) -> Link:
-    """Return the block hash of height 0, computed from the genesis hash and the initial state
-    root.
-    """
+    """Return the block hash of height 0, given the genesis hash and the initial state root."""
     return Link(_GENESIS_LINK.hash(genesis_hash + state_root))

@@ -32,9 +32,7 @@ _G2_IDENTITY: Final = G2Point.identity()
 
 @lru_cache(maxsize=bounds.PARSED_KEYS_MAX)
 def _parse_public_key(key48: bytes) -> G1Point | None:
-    """Parse a public key, or return None if it is invalid. Cached to avoid repeating the subgroup
-    check.
-    """
+    """Parse a public key, or return None if it is invalid. The cache saves the subgroup check."""
     if len(key48) != KEY_BYTES:
         return None
     try:

@@ -25,9 +25,7 @@ class Tag:
         self._prefix_hasher = sha256(bytes([len(name)]) + name)
 
     def hash(self, data: bytes) -> bytes:
-        """Return the 32-byte tagged hash of `data`, which must be fixed-length or
-        self-delimiting.
-        """
+        """Return the 32-byte tagged hash of fixed-length or self-delimiting `data`."""
         hasher = self._prefix_hasher.copy()
         hasher.update(data)
         return hasher.digest()

@@ -32,9 +32,7 @@ from tallystick.network.wire.transactions import (
 
 Types: TypeAlias = Mapping[str, Sequence[Field]]
 Reader: TypeAlias = Callable[..., Callable[[Any], Any]]
-"""A field accessor factory: `operator.attrgetter` for objects or `operator.itemgetter` for
-mappings.
-"""
+"""Makes field accessors: `operator.attrgetter` for objects, `operator.itemgetter` for mappings."""
 Encoder: TypeAlias = Callable[[Any], bytes]
 """A function that encodes a value as its 32-byte EIP-712 word."""
 
@@ -197,9 +195,7 @@ def _to_snake_case(name: str) -> str:
 
 
 def make_field_getter(*names: str) -> Callable[[Any], Any]:
-    """Return a getter that reads the given camelCase fields from a struct with snake_case
-    fields.
-    """
+    """Return a getter for the given camelCase fields of a struct with snake_case fields."""
     return attrgetter(*map(_to_snake_case, names))
 
 
@@ -212,9 +208,7 @@ _hash_string_cached: Final = lru_cache(maxsize=bounds.ASSET_HASHES_MAX)(_hash_st
 
 @cache
 def _get_struct_hasher(kind: type[Transaction]) -> Encoder:
-    """Return the cached `hashStruct` function of a transaction type. It is the same for all
-    domains.
-    """
+    """Return a transaction type's cached `hashStruct` function, which all domains share."""
     return build_struct_hasher(
         kind.__name__, get_eip712_types(kind), make_field_getter, _hash_string_cached
     )
@@ -303,9 +297,7 @@ def build_typed_data(domain: Domain, transaction: Transaction) -> dict[str, Any]
 
 
 def _struct_to_message(value: Any, fields: Sequence[Field], types: Types) -> dict[str, Any]:
-    """Convert a struct, including nested structs and lists, to a dict keyed by EIP-712 field
-    names.
-    """
+    """Convert a struct, with nested structs and lists, to a dict keyed by EIP-712 field names."""
     message: dict[str, Any] = {}
     for kind, name in fields:
         field_value = getattr(value, _to_snake_case(name))

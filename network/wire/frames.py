@@ -66,9 +66,7 @@ def unpack(frame: bytes) -> tuple[Channel, bytes]:
 
 
 def pack_frames(frames: Iterable[bytes]) -> bytes:
-    """Join one or more frames into a WebSocket message. Use `fits_in_message` to stay within the
-    limits.
-    """
+    """Join one or more frames into a WebSocket message, within the limits of `fits_in_message`."""
     parts: list[bytes] = []
     for frame in frames:
         parts += len(frame).to_bytes(4, "big"), frame

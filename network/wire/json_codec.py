@@ -89,9 +89,7 @@ def from_json(data: bytes, type_: type[T], bytes_max: int) -> T:
 
 @cache
 def _json_struct_type(type_: type[Struct]) -> type[Struct]:
-    """Return a struct type with the same fields that decodes from JSON objects instead of
-    arrays.
-    """
+    """Return a struct type with the same fields that decodes from JSON objects, not arrays."""
     fields = [
         (name, _json_field_type(field_type, ()))
         for name, field_type in _list_serialized_fields(type_)
@@ -100,9 +98,7 @@ def _json_struct_type(type_: type[Struct]) -> type[Struct]:
 
 
 def _json_field_type(type_: Any, meta: tuple[Meta, ...]) -> Any:
-    """Return the JSON counterpart of a field type. `meta` holds the constraints collected so
-    far.
-    """
+    """Return the JSON counterpart of a field type. `meta` holds the constraints found so far."""
     if get_origin(type_) is Annotated:
         inner_type, *annotations = get_args(type_)
         return _json_field_type(inner_type, (*meta, *annotations))
@@ -131,9 +127,7 @@ def _json_field_type(type_: Any, meta: tuple[Meta, ...]) -> Any:
 
 @cache
 def _build_converter(type_: Any) -> Callable[[Any], Any]:
-    """Return a function that converts decoded JSON back to `type_`, reversing
-    `to_json_compatible`.
-    """
+    """Return a function that reverses `to_json_compatible` for a value of `type_`."""
     # Unwrap `Annotated` and `NewType`.
     while get_origin(type_) is Annotated or hasattr(type_, "__supertype__"):
         type_ = type_.__supertype__ if hasattr(type_, "__supertype__") else get_args(type_)[0]

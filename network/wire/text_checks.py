@@ -101,16 +101,12 @@ def strip_whitespace(text: str) -> str:
 
 
 def ascii_upper(text: str) -> str:
-    """Return `text` with ASCII letters converted to uppercase and all other characters
-    unchanged.
-    """
+    """Convert the ASCII letters in `text` to uppercase, and leave other characters unchanged."""
     return text.encode().upper().decode()
 
 
 def ascii_lower(text: str) -> str:
-    """Return `text` with ASCII letters converted to lowercase and all other characters
-    unchanged.
-    """
+    """Convert the ASCII letters in `text` to lowercase, and leave other characters unchanged."""
     return text.translate(_LOWERCASE_TABLE)
 
 

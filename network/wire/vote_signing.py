@@ -125,9 +125,7 @@ def batch_digest(body_ids: Iterable[BodyId]) -> bytes:
 
 
 def build_batch_ack_message(chain: int, lane: int, batch_digest: bytes) -> bytes:
-    """Return the bytes that a node signs to confirm that it durably stored forwarded
-    transactions.
-    """
+    """Return the bytes that a node signs once it has durably stored forwarded transactions."""
     _check_hash_lengths(batch_digest)
     return _HELD.pack(b"tallystick/held\0", chain, lane, batch_digest)
 

@@ -73,9 +73,7 @@ def decode_segment(segment: bytes) -> list[Row]:
 
 
 def encode_backup_stream(chunks: Iterable[list[Row]]) -> Generator[bytes, None, None]:
-    """Encode chunks of rows as a backup response: length-prefixed segments followed by the end
-    marker.
-    """
+    """Encode chunks of rows as a backup response: length-prefixed segments and the end marker."""
     checksum = sha256()
     for rows in chunks:
         segment = SEGMENT.encode(rows)
@@ -85,9 +83,7 @@ def encode_backup_stream(chunks: Iterable[list[Row]]) -> Generator[bytes, None, 
 
 
 class BackupStreamDecoder:
-    """Incremental decoder for a node's backup response. `finish` raises an error if the end marker
-    is missing.
-    """
+    """Decodes a node's backup response. `finish` raises an error if the end marker is missing."""
 
     def __init__(self) -> None:
         self._buffer = bytearray()

@@ -17,9 +17,7 @@ from tallystick.node.storage.store_factory import NodeStore
 
 
 class DataFolder:
-    """File system implementation of `ports.Folder`. The folder is locked from construction until
-    `release`.
-    """
+    """Implements `ports.Folder` on disk. The folder is locked from construction until `release`."""
 
     def __init__(self, path: Path, keys: Keys = ()) -> None:
         """Lock the folder. `keys` decrypt its databases and are empty if they are unencrypted.
@@ -42,9 +40,6 @@ class DataFolder:
     # Databases
 
     def ledger(self) -> NodeStore:
-        """Open the current ledger database. Raises `OperationalError` if it is missing or cannot be
-        opened.
-        """
         return open_ledger(self.path, self._keys, self._lock)
 
     def open_database(self, name: str) -> NodeStore:

@@ -53,9 +53,7 @@ class PeerLinks(Protocol):
 
 
 def is_response_to(request: CatchUpMessage, message: CatchUpMessage) -> bool:
-    """Return whether `message` is the response to `request` and not a late response to an earlier
-    request.
-    """
+    """Return whether `message` is the response to `request`, and not to an earlier request."""
     match request:
         case BlocksRequest(height):
             return isinstance(message, Blocks | BelowSnapshot) and message.height == height

@@ -40,9 +40,7 @@ class Folder(Protocol):
         ...
 
     def ledger(self) -> WritableStore:
-        """Open the current ledger database. Raises `OperationalError` if it is missing or cannot be
-        opened.
-        """
+        """Open the current ledger. Raises `OperationalError` if it is missing or unusable."""
         ...
 
     def open_database(self, name: str) -> WritableStore:

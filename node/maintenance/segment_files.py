@@ -24,9 +24,7 @@ from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.storage.key_encryption_key import ID_BYTES, KEY_BYTES, KeyEncryptionKey
 
 ENCRYPTED_MAGIC: Final = b"tallystick-segment/1\n"
-"""Magic prefix of an encrypted file. A plaintext segment is a msgpack array and never starts with
-it.
-"""
+"""Prefix of an encrypted file. A plaintext segment is a msgpack array and never starts with it."""
 _ID_END: Final = len(ENCRYPTED_MAGIC) + ID_BYTES
 _HEADER_END: Final = _ID_END + KEY_BYTES + 8
 FILE_BYTES_MAX: Final = _HEADER_END + SEGMENT.bytes_max + 16

@@ -19,9 +19,7 @@ from tallystick.node.storage.leveldb import WRITE_BUFFER_BYTES, LevelStore
 from tallystick.node.storage.store_factory import NodeStore, create_encrypted_store
 
 DATABASE_ENTRIES: Final = (*KEYRING_FILES, "ledger")
-"""The entries that make up a database, in the order in which they are moved into place, with the
-rows last.
-"""
+"""The entries of a database, in the order in which they are moved into place: the rows last."""
 
 Keys = Sequence[KeyEncryptionKey]
 
@@ -47,9 +45,7 @@ def open_ledger(folder: Path, keys: Keys, lock: FolderLock) -> NodeStore:
 
 
 def open_or_create_store(folder: Path, keys: Keys) -> NodeStore:
-    """Open or create the database in `folder`. A new database is encrypted with the first of
-    `keys`, if any.
-    """
+    """Open or create the database in `folder`. The first of `keys`, if any, encrypts a new one."""
     base_store = LevelStore(folder)
     if not keys:
         return base_store

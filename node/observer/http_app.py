@@ -1,6 +1,4 @@
-"""The observer's HTTP API: read-only routes for clients with full read access, and no submission
-routes.
-"""
+"""The observer's HTTP API: read-only routes for clients with full read access."""
 
 from aiohttp import web
 

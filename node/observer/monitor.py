@@ -21,9 +21,7 @@ _log = structlog.get_logger("observer")
 
 
 class ExecutionStatus(Protocol):
-    """The status of an observer's block re-execution, limited to the fields that the monitor
-    reads.
-    """
+    """The part of an observer's re-execution status that the monitor reads."""
 
     @property
     def height(self) -> int: ...

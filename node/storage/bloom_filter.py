@@ -18,9 +18,7 @@ from typing import Final
 from tallystick.node.storage.row_crypto import mark, unmarked
 
 FILTER_BYTES: Final = 16 * 1024 * 1024
-"""Filter size, 128 million bits. With 10 million keys, one absent key in 13 still needs a database
-lookup.
-"""
+"""128 million bits. With 10 million keys, one absent key in 13 still needs a database lookup."""
 
 KEYS_PER_WRITE_MAX: Final = 4_096
 """Existing keys loaded per write while the filter is first built. Takes about 3 ms."""
@@ -49,9 +47,7 @@ class TableKeyFilter:
         self._start_rebuild()
 
     def _start_rebuild(self) -> None:
-        """Start building a new filter from the stored keys. The old filter stays active until it is
-        complete.
-        """
+        """Start building a new filter. The old one stays active until the new one is complete."""
         self._next_bits: bytearray | None = bytearray(FILTER_BYTES)
         self._cursor: bytes | None = self.table
         """The last existing key that was loaded, or None when loading is complete."""
@@ -75,9 +71,7 @@ class TableKeyFilter:
         self._added += len(keys)
 
     def record_deletions(self, row_count: int) -> None:
-        """Count deleted rows. Their bits stay set until the next rebuild, because other keys may
-        share them.
-        """
+        """Count deleted rows. Other keys may share their bits, which stay set until a rebuild."""
         self._deleted += row_count
 
     def rebuild_if_due(self) -> None:
@@ -90,9 +84,7 @@ class TableKeyFilter:
 
     @property
     def cursor(self) -> bytes | None:
-        """The last database key that was loaded into the filter, or None once all existing keys are
-        loaded.
-        """
+        """The last database key that was loaded, or None once all existing keys are loaded."""
         return self._cursor
 
     def load_next_keys(self, keys: Iterator[bytes]) -> None:

@@ -278,9 +278,7 @@ class EncryptedStore:
 
     @property
     def keyring(self) -> Keyring:
-        """The keyring, which reports the current key-encryption key and whether re-encryption is in
-        progress.
-        """
+        """The keyring, with the current key-encryption key and the status of re-encryption."""
         return self._keyring
 
     def rekey(self, key_encryption: KeyEncryptionKey) -> None:

@@ -14,9 +14,7 @@ IN_USE: Final = "in-use"
 
 
 class FolderInUse(OperationalError):
-    """Raised when another process has locked the data folder. `holder` is its process id, or 0 if
-    unknown.
-    """
+    """Raised when another process has locked the folder. `holder` is its id, or 0 if unknown."""
 
     def __init__(self, folder: Path, holder: str) -> None:
         self.holder = int(holder) if holder.isdecimal() else 0

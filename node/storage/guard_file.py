@@ -32,9 +32,7 @@ RECORD_BYTES_MAX = SLOT_BYTES - _SLOT_HEADER.size
 
 
 class GuardFile:
-    """File-backed implementation of `node.core.ports.GuardRecord`. Only one process can open it at
-    a time.
-    """
+    """Implements `node.core.ports.GuardRecord` in a file that only one process can open."""
 
     def __init__(self, path: Path) -> None:
         """Open an existing double-sign guard file. Raises `OperationalError` if it is missing,
@@ -78,9 +76,7 @@ class GuardFile:
 
     @staticmethod
     def create(path: Path) -> None:
-        """Create an empty double-sign guard file and sync it. Raises `OperationalError` if the file
-        exists.
-        """
+        """Create and sync an empty guard file. Raises `OperationalError` if the file exists."""
         if path.exists():
             raise OperationalError(
                 f"{path} already exists. Refusing to reset the double-sign guard, because its key "
@@ -128,9 +124,7 @@ class GuardFile:
             self.sync()
 
     def sync(self) -> None:
-        """Flush the latest record to disk. As with `write`, an `OperationalError` must halt the
-        node.
-        """
+        """Flush the latest record. As with `write`, an `OperationalError` must halt the node."""
         if not self._unsynced:
             return
         try:
@@ -148,9 +142,7 @@ class GuardFile:
             self._fd = -1
 
     def _read_latest_record(self) -> tuple[int, bytes | None]:
-        """Read the latest valid record from the double-sign guard file, and return its sequence
-        number and contents. Returns (0, None) if no record was ever written.
-        """
+        """Return the latest valid record after its sequence number, or (0, None) if blank."""
         data = _read_all(self._fd, 2 * SLOT_BYTES)
         if len(data) != 2 * SLOT_BYTES:
             raise OperationalError(

@@ -23,9 +23,7 @@ _ID_LABEL: Final = b"tallystick key-encryption key"
 
 
 class KeyEncryptionKey(Protocol):
-    """A key that wraps and unwraps other keys. It may be stored outside this process, for example
-    in an HSM.
-    """
+    """A key that wraps and unwraps other keys. It may be outside this process, as in an HSM."""
 
     @property
     def id(self) -> str:
@@ -42,9 +40,7 @@ class KeyEncryptionKey(Protocol):
         ...
 
     def unwrap(self, wrapped: bytes) -> bytes | None:
-        """Return the unwrapped 32-byte key, or None if it was modified or wrapped with a different
-        key.
-        """
+        """Return the 32-byte key, or None if it was modified or wrapped with a different key."""
         ...
 
 

@@ -29,9 +29,7 @@ class KeyRotationService:
     def __init__(
         self, store: EncryptedStore, load_keys: Callable[[], Sequence[KeyEncryptionKey]]
     ) -> None:
-        """Create the service. `load_keys` returns the currently configured keys, and the node
-        rotates to the last one.
-        """
+        """`load_keys` returns the currently configured keys. The node rotates to the last one."""
         self._store = store
         self._load_keys = load_keys
         self._rotation_requested = asyncio.Event()

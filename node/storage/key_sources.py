@@ -125,9 +125,7 @@ def _read_mountinfo() -> str:
 
 
 def _parse_hex_key(text: str, source: str) -> bytes:
-    """Parse a hex-encoded key. The error never quotes `text`, because it may be a real key with a
-    typo.
-    """
+    """Parse a hex key. The error never quotes `text`, because it may be a real key with a typo."""
     try:
         key = bytes.fromhex(text.strip())
     except ValueError:

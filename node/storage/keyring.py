@@ -91,9 +91,7 @@ _RING_DECODER = msgspec.json.Decoder(_KeyringContents)
 
 
 class Keyring:
-    """A decrypted keyring. Methods are thread-safe, and the folder lock excludes other
-    processes.
-    """
+    """A decrypted keyring. It is thread-safe, and the folder lock excludes other processes."""
 
     def __init__(
         self, folder: Path, key_encryption: KeyEncryptionKey, ring: _KeyringContents, sequence: int
@@ -107,9 +105,7 @@ class Keyring:
 
     @classmethod
     def create(cls, folder: Path, key_encryption: KeyEncryptionKey) -> "Keyring":
-        """Create a keyring and store it durably. Raises `OperationalError` if the folder already
-        has one.
-        """
+        """Durably create a keyring. Raises `OperationalError` if the folder already has one."""
         if has_keyring(folder):
             raise OperationalError(
                 f"{folder} already has a keyring. Replacing it would make the existing data "
@@ -155,9 +151,7 @@ class Keyring:
         return _has_retired_keys(self._ring)
 
     def add_data_key(self) -> tuple[int, bytes]:
-        """Generate a data key, store it durably in both keyring copies, and return its number and
-        bytes.
-        """
+        """Generate a data key, store it durably in both copies, and return its number and bytes."""
         with self._lock:
             ring = self._ring
             if len(ring.data_keys) >= DATA_KEYS_MAX:

@@ -96,9 +96,7 @@ class PageFiles:
             raise OperationalError(f"cannot read a page of the accounts table: {error}") from error
 
     def _page_path(self, key: bytes, slot: int) -> Path:
-        """Return the path of one of the two files that a page is written to alternately. LevelDB
-        ignores files with these names.
-        """
+        """Return the path of one of a page's two files. LevelDB ignores files with such names."""
         return self._folder / f"page-{key.hex()}-{slot}"
 
 

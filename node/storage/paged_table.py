@@ -11,9 +11,7 @@ because an account holder controls some bytes of their row and could embed a fak
 from typing import Final
 
 Pages = list[list[bytes]]
-"""One list of buckets for each of the 256 pages. The list is empty if the page has never held a
-row.
-"""
+"""A list of buckets for each of the 256 pages. It is empty if the page has never held a row."""
 
 NAME_BYTES: Final = 20
 """Length of a row key. Keys are hashes, so pages and buckets fill evenly."""
@@ -66,9 +64,7 @@ def row_of(pages: Pages, name: bytes) -> bytes | None:
 
 
 def rows_of(pages: Pages, keys: list[bytes]) -> dict[bytes, bytes]:
-    """Look up several keys and return the rows that exist. Each key includes the one-letter table
-    prefix.
-    """
+    """Return the rows that exist for these keys, which include the one-letter table prefix."""
     rows = {key: row_of(pages, key[1:]) for key in keys}
     return {key: row for key, row in rows.items() if row is not None}
 
@@ -108,9 +104,7 @@ else:
 
 
 def _find_entry_span(bucket: bytes, key: bytes) -> tuple[int, int]:
-    """Find a key in a hash bucket and return the start and end offsets of its entry. Both equal the
-    bucket's length if the key is absent.
-    """
+    """Return the start and end of a key's entry. Both are the bucket's length if it is absent."""
     offset = 0
     size = len(bucket)
     while offset < size:

@@ -49,9 +49,7 @@ by the page's size; the minimum keeps small tables from writing a page with ever
 """
 
 TableReader = Callable[[bytes], Iterable[tuple[bytes, bytes]]]
-"""Callback that returns the durable rows for a table prefix. Journal rows must be in ascending
-order.
-"""
+"""Returns the durable rows for a table prefix. Journal rows must be in ascending order."""
 
 _ALL_PAGES: Final = b"\x01" * 256
 """Page mask for `take_in` that selects every page."""
@@ -81,9 +79,7 @@ class ResidentTable:
         self.table = table
         self._pages: Pages = [[] for _ in range(256)]
         self._page_journal_numbers = [0] * 256
-        """For each page, the number of the last journal row that it includes; 0 if the page was
-        never written.
-        """
+        """For each page, the last journal row that it includes; 0 if it was never written."""
         self._legacy_pages: set[int] = set()
         """Pages whose rows are still stored individually, in the format of earlier releases."""
         for key, page in read(PAGE):
@@ -141,9 +137,7 @@ class ResidentTable:
         return row_of(self._pages, name[1:])
 
     def get_many(self, keys: Iterable[bytes]) -> dict[bytes, bytes]:
-        """Look up several keys and return the rows that exist. All keys must belong to this
-        table.
-        """
+        """Return the rows that exist for these keys, which must all belong to this table."""
         return rows_of(self._pages, list(keys))
 
     def snapshot_rows(self) -> Iterator[tuple[bytes, bytes]]:
@@ -181,9 +175,7 @@ class ResidentTable:
         return disk_batch
 
     def _write_page(self, disk_batch: dict[bytes, bytes | None]) -> None:
-        """Add the next page of the table's on-disk snapshot to a write batch, and delete the
-        journal entries that the snapshot now covers.
-        """
+        """Add the next page to a batch, and delete the journal rows that all pages now include."""
         page_number = self._next_page
         page = b"".join(self._pages[page_number])
         disk_batch[PAGE + bytes([page_number])] = self._journal_end.to_bytes(8, "big") + page
@@ -199,9 +191,7 @@ class ResidentTable:
         self._journal_start = new_journal_start
 
     def _select_next_page(self, page_number: int) -> None:
-        """Select the page of the on-disk snapshot to rewrite next, and compute how many bytes of
-        changes must be journaled before that happens.
-        """
+        """Select the next page to rewrite, and the journal growth after which it is due."""
         self._next_page = page_number
         self._next_cost_bytes = max(PAGE_COST_BYTES_MIN, sum(map(len, self._pages[page_number])))
 

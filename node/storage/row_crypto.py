@@ -70,9 +70,7 @@ def sealed_rows(
 
 
 def unmarked(names: Collection[bytes], bits: bytearray) -> set[bytes]:
-    """Return the keys whose Bloom filter bit is not set. The number of bits in `bits` must be a
-    power of two.
-    """
+    """Return the keys whose Bloom filter bit is not set. `len(bits)` must be a power of two."""
     # Python randomizes hashes per process, so an attacker cannot choose keys that share a bit.
     mask = 8 * len(bits) - 1
     return {name for name in names if not bits[(bit := hash(name) & mask) >> 3] & 1 << (bit & 7)}

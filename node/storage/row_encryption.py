@@ -117,9 +117,7 @@ class RowEncryptor:
         self._rows_left = 0
 
     def encrypt_batch(self, pairs: Mapping[bytes, bytes | None]) -> dict[bytes, bytes | None]:
-        """Encrypt a batch for the database, hashing its keys. A value of None remains a
-        deletion.
-        """
+        """Encrypt a batch and hash its keys. A value of None remains a deletion."""
         if not pairs:
             return {}
         row_count = len(pairs)
@@ -154,9 +152,7 @@ class RowEncryptor:
 
 
 class RowDecryptor:
-    """Decrypts rows with any data key in the keyring. Thread-safe, because keys are only ever
-    added.
-    """
+    """Decrypts rows with any data key in the keyring. Thread-safe, because keys are only added."""
 
     def __init__(self, data_keys: Mapping[int, bytes]) -> None:
         self._decryptors: dict[bytes, Callable[[bytes, bytes, bytes], bytes]] = {}
@@ -200,9 +196,7 @@ def parse_data_key_number(row: bytes) -> int:
 
 
 def build_decryption_error(hashed_key: bytes, reason: str) -> OperationalError:
-    """Build the error for a row that cannot be decrypted, identified by its table prefix and
-    database key.
-    """
+    """Build the error for a row that cannot be decrypted, naming its table and database key."""
     table = hashed_key[:1].decode("ascii", "replace")
     return OperationalError(
         f"the record {hashed_key[1:].hex()} of table {table!r} cannot be decrypted: {reason}"

@@ -120,9 +120,7 @@ def encrypt_database(
 def _copy_to_encrypted_store(
     folder: Path, key: KeyEncryptionKey, on_progress: Callable[[int], None]
 ) -> int:
-    """Copy all rows of the unencrypted database into a new encrypted one in a temporary subfolder.
-    Verify the copy and return the number of rows.
-    """
+    """Write and verify an encrypted copy in the draft folder, and return the number of rows."""
     plain_store = LevelStore(folder)
     try:
         draft_folder = folder / DRAFT_FOLDER
@@ -160,9 +158,7 @@ def _write_if_not_empty(store: EncryptedStore, batch: Pairs) -> None:
 
 
 def _install_encrypted_copy(folder: Path) -> None:
-    """Replace the unencrypted database with the encrypted copy. Safe to repeat after a crash at any
-    step.
-    """
+    """Replace the database with the encrypted copy. Safe to repeat after a crash at any step."""
     done_folder = folder / DONE_FOLDER
     if (done_folder / "ledger").exists():
         shutil.rmtree(folder / "ledger", ignore_errors=True)

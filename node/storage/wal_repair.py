@@ -29,9 +29,7 @@ SECTOR_BYTES: Final = 512
 """The smallest unit that a disk writes atomically."""
 
 ROWS_PER_WRITE_MAX: Final = 1_000_000
-"""Upper limit on the rows in one write, and so on the gap between the sequence numbers of
-consecutive writes.
-"""
+"""Maximum rows in one write, and so the maximum gap between two writes' sequence numbers."""
 
 _RECORD_HEADER: Final = Struct("<IHB")
 _FULL = 1
@@ -129,11 +127,7 @@ def find_end_of_writes(log: bytes, start_pattern: re.Pattern[bytes], name: str) 
 
 
 def _read_next_sequence(log: bytes, offset: int) -> int:
-    """Return the LevelDB sequence number that follows the write batch at the given offset in the
-    log.
-
-    The batch must be complete.
-    """
+    """Return the sequence number that follows the complete write batch at `offset`."""
     first_sequence, count = Struct("<QI").unpack_from(log, offset + _RECORD_HEADER.size)
     return int(first_sequence + count)
 
@@ -194,9 +188,7 @@ def _has_zeroed_sector(log: bytes, start: int) -> bool:
 
 
 def _is_intact_write(log: bytes, offset: int) -> bool:
-    """Return whether every record of the log's last write, which starts at `offset`, has a valid
-    checksum.
-    """
+    """Return whether all records of the log's last write, from `offset`, have valid checksums."""
     while offset + _RECORD_HEADER.size <= len(log):
         if not _is_intact_record(log, offset):
             return False
@@ -244,11 +236,7 @@ def masked_crc(data: bytes) -> int:
 
 
 def _find_oldest_log_number(edits: bytes) -> int:
-    """Return the number of the oldest write-ahead log that LevelDB has not yet flushed to a table
-    file.
-
-    This is the last log number recorded in LevelDB's manifest.
-    """
+    """Return the manifest's last log number: the oldest log that is not yet flushed to a table."""
     log_number = 0
     for edit in _split_writes(edits):
         offset = 0

@@ -67,9 +67,7 @@ class Overlay:
         self._newest_first = ()
 
     def find(self, key: bytes, default: object) -> object:
-        """Return the newest staged value (None if deleted), or `default` if no layer has the
-        key.
-        """
+        """Return the newest staged value (None if deleted), or `default` if there is none."""
         for pairs in self._newest_first:
             value = pairs.get(key, _ABSENT)
             if value is not _ABSENT:
@@ -81,9 +79,7 @@ class Overlay:
         return keys.difference(*self._newest_first)
 
     def get_by_prefix(self, prefix: bytes) -> dict[bytes, bytes | None]:
-        """Return a copy of all staged pairs whose keys begin with `prefix`, with their newest
-        values.
-        """
+        """Return the newest staged value of every key that begins with `prefix`, as a copy."""
         staged: dict[bytes, bytes | None] = {}
         for _, pairs in self._layers:
             staged.update((key, value) for key, value in pairs.items() if key.startswith(prefix))
@@ -115,9 +111,7 @@ def merge_staged_rows(
 
 
 def flatten_batches(batches: Sequence[Pairs]) -> Pairs:
-    """Merge several batches into one, keeping the last value of each key so that it is written only
-    once.
-    """
+    """Merge batches into one, keeping each key's last value so that it is written only once."""
     if len(batches) == 1:
         return batches[0]
     flat: dict[bytes, bytes | None] = {}

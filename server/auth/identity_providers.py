@@ -49,9 +49,7 @@ _LOGIN_FIELDS: Final = frozenset({"client", "secret", "acr", "amr", "scope"})
 
 @dataclass(frozen=True, slots=True)
 class LoginSettings:
-    """OpenID Connect client settings for logging in to the web UI of the indexer (the books
-    service).
-    """
+    """OpenID Connect client settings for logging in to the books service's web interface."""
 
     client: str
     """The books service's client id at the identity provider."""

@@ -127,9 +127,7 @@ def _parse_issuer_key(entry: object, context: str) -> tuple[str, IssuerKey]:
 
 
 def _allowed_algorithms(entry: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the algorithms for which this key may be used. Raises `_UnusableKey` if there are
-    none.
-    """
+    """Return the algorithms that a key allows. Raises `_UnusableKey` if there are none."""
     key_type = entry.get("kty")
     curve = entry.get("crv")
     curve_name = None if key_type == "RSA" else str(curve)
@@ -169,9 +167,7 @@ def _import_public_key(jwk: dict[str, object]) -> PublicKey:
 
 
 def parse_json_object(data: bytes) -> dict[str, object]:
-    """Parse a JSON object. Raises `ValueError` if `data` is not a JSON object or has duplicate
-    keys.
-    """
+    """Parse a JSON object. Raises `ValueError` for any other data, or for duplicate keys."""
     try:
         value = json.loads(data, object_pairs_hook=_reject_duplicate_keys)
     except RecursionError:

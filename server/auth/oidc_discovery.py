@@ -27,9 +27,7 @@ from tallystick.server.auth.key_rotation import apply_rotations
 from tallystick.server.auth.tokens import NOT_BEFORE_SKEW_S, ProviderPermissions
 
 KEY_REFRESH_S: Final = 300.0
-"""Refresh interval for a reachable provider, and thus the longest time that a revoked key is still
-accepted.
-"""
+"""Refresh interval for a reachable provider, and thus how long a revoked key can be accepted."""
 UNREACHABLE_RETRY_S: Final = 15.0
 """Retry interval for an unreachable provider."""
 AGAIN_S: Final = 5.0
@@ -50,17 +48,12 @@ class ProviderKeyCache:
         on_change: Callable[[], None],
         clock_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Create the key cache, and load any keys that an earlier process saved to disk.
-
-        `cache_file` is the cache file. `on_change` is called whenever the keys change.
-        """
+        """Load any keys that an earlier process saved. `on_change` is called when keys change."""
         self.config = config
         self.issuer = config.create_client()
         self.keys: dict[str, IssuerKey] = {}
         self.unreachable_since_s: float | None = None
-        """Unix time in seconds at which the current outage began, or None if the provider is
-        reachable.
-        """
+        """Unix time at which the current outage began, or None if the provider is reachable."""
         self._endpoints: ProviderEndpoints | None = None
         self._cache_file = cache_file
         self._on_change = on_change
@@ -110,9 +103,7 @@ class ProviderKeyCache:
             self._start_refresh()
 
     def on_unknown_key(self) -> None:
-        """Start a background refresh for an unknown key id, unless the keys were refreshed very
-        recently.
-        """
+        """Start a background refresh, unless the last one started less than `AGAIN_S` ago."""
         if self._clock_s() - self._last_refresh_s >= AGAIN_S:
             self._start_refresh()
 
@@ -188,9 +179,7 @@ class ProviderKeyCache:
             await asyncio.to_thread(self._save_cached_keys)
 
     def _check_clock_skew(self) -> None:
-        """Log a warning once if the provider's clock differs enough from ours to affect token
-        validity.
-        """
+        """Warn once if the provider's clock differs enough from ours to affect token validity."""
         has_skew = abs(self.issuer.clock_ahead_s) > NOT_BEFORE_SKEW_S
         if has_skew and not self._has_clock_skew:
             log.warning(
@@ -248,10 +237,7 @@ class IdentityProviders:
     def __init__(
         self, cache_folder: Path, on_change: Callable[[], None], registry: CollectorRegistry
     ) -> None:
-        """Start with no identity providers, and register their metrics.
-
-        `cache_folder` is the folder in which the providers' keys are cached.
-        """
+        """Start with no providers and register their metrics. Keys are kept in `cache_folder`."""
         self.by_url: dict[str, ProviderKeyCache] = {}
         self._cache_folder = cache_folder
         self._on_change = on_change
@@ -288,9 +274,7 @@ class IdentityProviders:
         self.update_metrics()
 
     def refresh_due_keys(self) -> None:
-        """Start any key refreshes that are due, without waiting for them. Call this every few
-        seconds.
-        """
+        """Start the key refreshes that are due in the background. Call this every few seconds."""
         for cache in self.by_url.values():
             cache.refresh_if_due()
         self.update_metrics()

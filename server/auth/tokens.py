@@ -87,9 +87,7 @@ class Principal:
     expires_s: float = field(default=math.inf, compare=False)
     """Unix time in seconds at which the token expires. Infinite for client certificates."""
     certificate_hash: bytes = field(default=b"", compare=False)
-    """SHA-256 of the client certificate that the token is bound to, or empty for an unbound
-    token.
-    """
+    """SHA-256 of the client certificate that the token is bound to. Empty if it is unbound."""
     issuer: str = field(default="", compare=False)
     """The identity provider's URL, or empty if its keys come from a JWKS file."""
     provider_permissions: str = field(default="", compare=False)
@@ -105,9 +103,7 @@ class Principal:
 
 @dataclass(frozen=True, slots=True)
 class ProviderPermissions:
-    """The permissions that an identity provider may grant. Any other scope in its tokens is
-    ignored.
-    """
+    """The permissions that an identity provider may grant. Its tokens' other scopes are ignored."""
 
     scopes: frozenset[Scope]
     participant: ParticipantId | None
@@ -125,9 +121,7 @@ class ProviderPermissions:
 
 
 class KnownIssuer(Protocol):
-    """The current signing keys and settings of an identity provider that uses OpenID Connect
-    discovery.
-    """
+    """The current signing keys and settings of an OpenID Connect identity provider."""
 
     @property
     def name(self) -> str: ...
@@ -368,9 +362,7 @@ class TokenVerifier:
         return principal if issuer is None else _restrict_to_provider(principal, issuer, issuer_url)
 
     def _find_issuer(self, token: str) -> tuple[str, KnownIssuer | None]:
-        """Return the identity provider named in a token's unverified `iss` claim, whose keys must
-        then verify the token.
-        """
+        """Return the provider in the unverified `iss` claim, whose keys must verify the token."""
         parts = token.split(".")
         if not self._issuers or len(token) > bounds.TOKEN_BYTES_MAX or not _TOKEN.fullmatch(token):
             return "", None
@@ -417,9 +409,7 @@ def _restrict_to_provider(principal: Principal, issuer: KnownIssuer, issuer_url:
 
 
 def _expired_message(ago_s: float) -> str:
-    """Return the error message for an expired token. For a long-expired token it includes the age,
-    to help diagnose clock skew.
-    """
+    """Return the message for an expired token. A long-expired one's age can reveal clock skew."""
     if ago_s < EXPIRED_LONG_S:
         return "The token has expired."
     return f"The token has expired ({ago_s:.0f} seconds ago, according to this server's clock)."
@@ -522,9 +512,7 @@ def parse_known_scopes(names: Iterable[object]) -> frozenset[Scope]:
 
 
 def _is_canonical_base64url(part: str) -> bool:
-    """Return whether `part` is canonical unpadded base64url, with a valid length and no stray
-    trailing bits.
-    """
+    """Return whether `part` is unpadded base64url with a valid length and no stray bits."""
     if len(part) % 4 == 1:
         return False
     return urlsafe_b64encode(_decode_base64url(part)).rstrip(b"=").decode() == part

@@ -34,9 +34,7 @@ from tallystick.server.http.route import Route
 
 _LOOPBACK = frozenset({"127.0.0.1", "::1", "::ffff:127.0.0.1"})
 LOCAL_METRICS = Principal("loopback", frozenset({Scope.READ_ALL}), None)
-"""The principal for unauthenticated metrics requests on loopback, if the configuration allows
-them.
-"""
+"""The principal of unauthenticated metrics requests on loopback, if those are allowed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,9 +64,7 @@ class Connection(web.RequestHandler):
     async def finish_response(
         self, request: web.BaseRequest, resp: web.StreamResponse, start_time: float | None
     ) -> tuple[web.StreamResponse, bool]:
-        """Write the response. Errors that aiohttp raises before routing are converted to problem
-        documents.
-        """
+        """Write the response. An error raised before routing becomes a problem document."""
         if isinstance(resp, web.HTTPException):
             self._on_response(resp.status)
             request_ids.assign_request_id(request.headers)

@@ -34,17 +34,13 @@ def accepts_event_stream(headers: Mapping[str, str]) -> bool:
 
 
 def choose_media_type(headers: Mapping[str, str], media_types: Sequence[str]) -> str:
-    """Return the media type in `media_types` that the client prefers, or the first if it has no
-    preference.
-    """
+    """Return the one of `media_types` that the client prefers, or by default the first."""
     weights = _parse_accept_weights(headers)
     return max(media_types, key=lambda media_type: weights.get(media_type, 0.0))
 
 
 def _parse_accept_weights(headers: Mapping[str, str]) -> dict[str, float]:
-    """Return the quality value of each media type in the Accept header, from 0 (not accepted) to
-    1.
-    """
+    """Return each media type's quality value in the Accept header, from 0 (not accepted) to 1."""
     weights: dict[str, float] = {}
     for item in headers.get("Accept", "").lower().split(","):
         media_type, *parameters = (part.strip() for part in item.split(";"))

@@ -30,9 +30,7 @@ CHECK_INTERVAL_S: Final = 2.0
 """Interval in seconds between checks for changed files. Each check takes two system calls."""
 
 KEY_CACHE_FOLDER: Final = "issuer-keys"
-"""Name of the folder that caches identity providers' keys, inside a folder that the process can
-write.
-"""
+"""The folder that caches identity providers' keys, inside one that the process can write."""
 
 FileVersion: TypeAlias = tuple[int, int, int] | None
 """A file's inode, size and ctime (which also reflects permission changes), used to detect changes.
@@ -198,9 +196,7 @@ class CredentialStore:
             self._providers.replace_providers(entries)
 
     def _trust_certificates(self, certificates: set[str]) -> None:
-        """Allow TLS handshakes with these certificates and with any certificate that they have
-        issued.
-        """
+        """Allow TLS handshakes with these certificates and with any that they have issued."""
         if self._context is not None:
             trust_client_certificates(self._context, certificates - self._trusted_certificates)
         self._trusted_certificates |= certificates
@@ -228,9 +224,7 @@ def _load_issuers_and_authorities(
 
 
 def _load_client_authorities(entries: Iterable[IdentityProviderConfig]) -> set[str]:
-    """Return the CA certificates (PEM) trusted for clients that present both a certificate and a
-    token.
-    """
+    """Return the CA certificates (PEM) for clients that present a certificate and a token."""
     certificates = set()
     for path in {entry.certificates for entry in entries if entry.certificates is not None}:
         pem = path.read_text()

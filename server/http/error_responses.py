@@ -53,9 +53,7 @@ _TITLES = {
     RejectReason.QUOTA_SPENT: "The rate limit was exceeded.",
     RejectReason.NOT_READY: "The node is not ready.",
 }
-"""Response titles that replace default messages which describe the node as a whole instead of one
-request.
-"""
+"""Titles that replace default messages which describe the whole node instead of one request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,9 +100,7 @@ def problem(
     facts: Mapping[str, object] | None = None,
     error_style: ErrorStyle = NODE_ERROR_STYLE,
 ) -> web.Response:
-    """Build the problem+json response for a reason code. Byte values in `facts` are encoded as
-    hex.
-    """
+    """Build the problem+json response for a reason code. Bytes in `facts` are encoded as hex."""
     status = status or http_status_for(reason)
     title = error_style.titles.get(reason, reason.sentence)
     if reason in error_style.titles and detail in ("", reason.sentence):
@@ -179,16 +175,12 @@ def internal_error_response(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.R
 
 
 def service_unavailable_response(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
-    """Return a 503 response for an operational failure during the request, such as a disk error or
-    shutdown.
-    """
+    """Return a 503 response for a failure during the request, such as a disk error or shutdown."""
     return _unknown_outcome_response("UNAVAILABLE", 503, error_style.stopped, error_style)
 
 
 def send_backlog_full_response(error_style: ErrorStyle = NODE_ERROR_STYLE) -> web.Response:
-    """Return the 503 response used when too much earlier response data is still unread by
-    clients.
-    """
+    """Return the 503 response for when clients have left too much response data unread."""
     return _unknown_outcome_response(
         "UNAVAILABLE", 503, "Too many responses are waiting to be read.", error_style
     )

@@ -1,6 +1,4 @@
-"""A plain HTTP server with `/healthz`, `/readyz` and `/metrics`, for services without an
-authenticated API.
-"""
+"""Serves `/healthz`, `/readyz` and `/metrics` for services without an authenticated API."""
 
 import asyncio
 from abc import ABC, abstractmethod

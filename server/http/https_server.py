@@ -96,9 +96,7 @@ class ApiServer:
         return connection
 
     def _count_response(self, status: int) -> None:
-        """Count a response in the request metrics when it was sent before routing, such as a parse
-        error.
-        """
+        """Count a response that was sent before routing, such as a parse error."""
         self._runner.app[MIDDLEWARE].metrics.requests.labels("none", str(status)).inc()
 
     def _ensure_capacity(self, server: web.Server) -> bool:

@@ -113,9 +113,7 @@ async def _watch_credentials(app: web.Application) -> AsyncIterator[None]:
 
 
 async def _refuse_undeclared_routes(app: web.Application) -> None:
-    """Abort startup if a registered route is missing from the route table, because it would have no
-    scope check.
-    """
+    """Abort startup if a route is missing from the route table, and so has no scope check."""
     for route in app.router.routes():
         path = route.resource.canonical if route.resource else ""
         invariant(

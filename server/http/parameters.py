@@ -11,9 +11,7 @@ _HEX = re.compile(r"[0-9a-fA-F]*")
 
 
 def parse_path_bytes(request: web.Request, name: str, length: int) -> bytes:
-    """Decode a hex path parameter of exactly `length` bytes. Raises `Refused(BAD_REQUEST)` if it is
-    malformed.
-    """
+    """Decode a hex path parameter of exactly `length` bytes, or raise `Refused(BAD_REQUEST)`."""
     return _decode_hex(
         name,
         require_present(request.match_info.get(name), "the route lacks this path parameter"),

@@ -21,9 +21,7 @@ _CURRENT: Final[ContextVar[str | None]] = ContextVar("request_id", default=None)
 
 
 def assign_request_id(headers: Mapping[str, str]) -> str:
-    """Set and return the id of the current request, using the client's X-Request-Id if it is
-    valid.
-    """
+    """Set and return the current request's id, which is the client's X-Request-Id if valid."""
     request_id = headers.get(HEADER)
     if request_id is None or not _VALID_ID.fullmatch(request_id):
         request_id = f"{_RANDOM.getrandbits(64):016x}"

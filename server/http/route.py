@@ -75,9 +75,7 @@ class Route(Endpoint):
     is_signed_read: bool = False
     """True if a confidential validator answers with its signature, and co-signs other answers."""
     is_streaming: bool = False
-    """True for streaming routes, which have their own concurrency limit and are excluded from
-    latency metrics.
-    """
+    """Streaming routes have their own concurrency limit and are excluded from latency metrics."""
 
     short_response: type[BaseModel] | None = None
     """A more compact alternative to `response` that the client can request."""

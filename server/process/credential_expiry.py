@@ -64,9 +64,7 @@ class Expiry:
         return f"the {self.kind} of {self.name} expires in {days} day{'' if days == 1 else 's'}"
 
     def count_due_warnings(self, now_s: float) -> int:
-        """Return how many of the expiry warnings (90, 30 and 7 days ahead) are due for this
-        credential.
-        """
+        """Return how many of the expiry warnings (90, 30 and 7 days ahead) are due."""
         return sum(1 for days in WARNING_DAYS if self.expires_s - now_s <= days * DAY_S)
 
 
@@ -110,25 +108,19 @@ def read_expiry(
 
 
 class ExpiryMonitor(Collector):
-    """Periodically checks a server's certificates and tokens, and exports their expiry times to
-    Prometheus.
-    """
+    """Periodically checks a server's certificates and tokens, and exports their expiry times."""
 
     def __init__(
         self, find_expiries: Callable[[], Iterable[Expiry]], now_s: Callable[[], float] = time.time
     ) -> None:
-        """Create the monitor. `find_expiries` reads the credential files and is called on a worker
-        thread.
-        """
+        """`find_expiries` reads the credential files and is called on a worker thread."""
         self._find_expiries = find_expiries
         self._now_s = now_s
         self._expiries: tuple[Expiry, ...] = ()
         self._warning_counts: dict[tuple[CredentialKind, str], int] = {}
 
     def check(self) -> None:
-        """Read the credential files, and log a warning for each credential that has crossed a new
-        threshold.
-        """
+        """Read the credential files, and warn about each that has crossed a new threshold."""
         self._expiries = tuple(self._find_expiries())
         now_s = self._now_s()
         warning_counts = {}

@@ -16,9 +16,7 @@ from msgspec import Struct
 
 REDACTED = "[redacted]"
 BYTES_SHOWN_MAX = 64
-"""Maximum bytes shown in full, enough for a digest or key hash. Longer values show a prefix and
-their length.
-"""
+"""Maximum bytes shown in full, enough for a digest. Longer values show a prefix and a length."""
 DEPTH_MAX = 6
 ITEMS_MAX = 64
 
@@ -42,9 +40,7 @@ def is_secret_name(name: str) -> bool:
 
 
 def sanitize(value: object, depth: int = DEPTH_MAX) -> object:
-    """Convert a value to a JSON-serializable form, with limited depth and size and with secrets
-    redacted.
-    """
+    """Convert a value for JSON, with limited depth and size and with secrets redacted."""
     if depth and type(value) is dict:  # the checks below are slow, and log lines have many of these
         return sanitize_fields(value, depth) if value else {}
     if depth and type(value) is list:

@@ -93,9 +93,7 @@ def _format_exception(exc_info: ExcInfo) -> str:
 
 
 def _install_exception_hooks() -> None:
-    """Log uncaught and unraisable exceptions as single JSON lines instead of Python's multi-line
-    tracebacks.
-    """
+    """Log uncaught and unraisable exceptions as JSON lines instead of multi-line tracebacks."""
     log = structlog.get_logger("python")
 
     def log_uncaught(

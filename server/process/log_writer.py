@@ -15,9 +15,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 QUEUE_BYTES_MAX: Final = 1024 * 1024
-"""Queue size, enough for several minutes at `info` level or one second at `debug` level under
-load.
-"""
+"""Enough for several minutes at `info` level, or one second at `debug` level under load."""
 CHUNK_BYTES: Final = 64 * 1024
 """Maximum bytes per write call. It matches the pipe capacity, so that readers get whole lines."""
 BUSY_LINES_PER_S: Final = 100
@@ -72,9 +70,7 @@ class LogOutput:
         """Number of dropped lines already reported in the log."""
 
     def write(self, text: str) -> int:
-        """Queue a line, or drop it if the queue is full. Returns the text's length, as a stream
-        does.
-        """
+        """Queue a line, or drop it if the queue is full. Return its length, as a stream does."""
         line = text.encode("utf-8", "replace")
         with self._lock:  # cheaper than entering `_changed`
             # Threads no longer run during interpreter shutdown, and starting one would hang.
@@ -97,9 +93,7 @@ class LogOutput:
         """Do nothing. Loggers call this after every line, and it must not block."""
 
     def drain(self, timeout_s: float = FLUSH_TIMEOUT_SECONDS) -> bool:
-        """Wait up to `timeout_s` for all queued lines to be written or dropped. Return True if none
-        remain.
-        """
+        """Wait up to `timeout_s` for the queue to empty, and return whether it did."""
         with self._changed:
             return self._changed.wait_for(lambda: self._is_idle, timeout_s)
 
@@ -135,9 +129,7 @@ class LogOutput:
             return lines
 
     def _write_lines(self, lines: list[bytes]) -> int:
-        """Write the lines, preceded by a count of any previously dropped lines. Return how many of
-        `lines` were lost.
-        """
+        """Write the lines after a count of earlier dropped ones. Return how many were lost."""
         unreported_drops = self.dropped - self._reported_drops
         prefix = b"\n" if self._is_torn else b""
         if unreported_drops:

@@ -36,13 +36,9 @@ from tallystick.server.process.trace_export import export_traces
 
 EXIT_OK: Final = 0
 EXIT_DIED: Final = 1
-"""Exit code for a failed background task. No safety guarantee was violated, so the node can be
-restarted.
-"""
+"""Exit code for a failed background task. Safety is unaffected, so the node can be restarted."""
 EXIT_HALTED: Final = 70
-"""Exit code after a halt (EX_SOFTWARE in sysexits.h). Read the diagnostic bundle before restarting
-the node.
-"""
+"""Exit code after a halt (EX_SOFTWARE). Read the diagnostic bundle before restarting the node."""
 
 STOP_SECONDS_MAX: Final = 10.0
 """Timeout for stopping one component. A disk that takes longer is assumed to have failed."""
@@ -89,10 +85,7 @@ async def no_op() -> None:
 
 
 async def _wait_forever_for_halt() -> str:
-    """Wait forever. This is the default for services that have no safety halt.
-
-    Only a node halts itself, because only a node has votes and a ledger to protect.
-    """
+    """Wait forever. Only a node halts itself, because only it has votes and a ledger to protect."""
     await asyncio.Event().wait()
     return ""
 

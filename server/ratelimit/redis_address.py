@@ -138,9 +138,7 @@ def redis_error_types() -> tuple[type[Exception], ...]:
 
 
 def describe_redis_error(error: Exception) -> str:
-    """Format a Redis error for logging as its type and first line, which contains no stored
-    data.
-    """
+    """Return a Redis error's type and first line, which contains no stored data, for the log."""
     return f"{type(error).__name__}: {str(error).partition(chr(10))[0][:200]}"
 
 

@@ -21,9 +21,7 @@ View = Callable[[bytes], int]
 
 
 def supervisor_view(_: bytes) -> int:
-    """Map every account to the same viewer, which models a supervisor who sees all banks'
-    payments.
-    """
+    """Map every account to one viewer, as for a supervisor who sees all banks' payments."""
     return 0
 
 

@@ -162,9 +162,7 @@ def evaluate_model(
 def _evaluate_with_baselines(
     model: TrainedTrees, size: DatasetSize, seed: int, *, with_trees: bool
 ) -> list[EvaluationResult]:
-    """Evaluate a model on simulated customer populations that are derived from the seed and never
-    used in training.
-    """
+    """Evaluate a model on simulated towns that derive from the seed and are never trained on."""
 
     def build_rankings(population: EvaluationPopulation) -> dict[str, Rank]:
         rankings: dict[str, Rank] = {

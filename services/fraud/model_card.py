@@ -1,6 +1,4 @@
-"""Formats a model's evaluation results as Markdown, for the model card and for
-`tallystick fraud evaluate`.
-"""
+"""Formats a model's evaluation results as Markdown, for its card and for `fraud evaluate`."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -74,9 +72,7 @@ def _build_case_rows(comparisons: _Comparisons) -> Iterator[Sequence[str]]:
 
 
 def _describe_baseline_wins(comparisons: _Comparisons) -> Iterator[str]:
-    """Yield a sentence for each fraud pattern, or group of patterns, in which a baseline detects
-    more fraud than the model.
-    """
+    """Yield a sentence for each pattern or group in which a baseline beats the model."""
     for (view, group), results in comparisons.items():
         model = results[MODEL]
         for name, result in results.items():

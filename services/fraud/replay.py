@@ -74,9 +74,7 @@ async def replay_scores(
 
 
 class _Rescorer:
-    """Scores past payments again, and recomputes the hash of the scores for each recorded range of
-    payments.
-    """
+    """Scores past payments again, and recomputes the hash of each recorded range of scores."""
 
     def __init__(self, recorded: Sequence[ScoredRange], model_loader: ModelLoader) -> None:
         self.digests = [

@@ -173,9 +173,7 @@ def evaluate_rankings(
 def _generate_cases(
     population: EvaluationPopulation, patterns: Mapping[str, Pattern], cases_per_round: int
 ) -> list[list[LabelledPayment]]:
-    """Generate simulated fraud incidents from each pattern in turn. Each is merged with the
-    legitimate payments of the accounts involved.
-    """
+    """Generate cases of each pattern in turn, each with its accounts' legitimate payments."""
     return [
         population.merge_with_history(population.generate_case(name, pattern, number))
         for number in range(ROUNDS_PER_PATTERN * cases_per_round)

@@ -17,9 +17,7 @@ class Example(Struct, frozen=True, array_like=True):
     pattern: str
     """The fraud pattern that the payment belongs to, or empty if it is legitimate."""
     is_judged: bool = False
-    """Whether an officer assigned the label. Such examples are rare, so training uses all of
-    them.
-    """
+    """Whether an officer assigned the label. Such examples are rare, so training uses them all."""
 
     @property
     def is_fraud(self) -> bool:

@@ -49,9 +49,7 @@ KIND_BY_NUMBER: Final = {number: kind for kind, number in NUMBER_BY_KIND.items()
 
 
 def unknown_kind_number(raw: bytes) -> int | None:
-    """Return an encoded transaction's type number if this release does not know the type, else
-    None.
-    """
+    """Return an encoded transaction's type number if this release does not know it, else None."""
     kind = unnamed_kind_number(raw)
     return None if kind in KIND_BY_NUMBER else kind
 

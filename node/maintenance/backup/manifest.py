@@ -54,9 +54,7 @@ class Manifest(Struct, frozen=True, forbid_unknown_fields=True):
     time_ms: Count
     """Block time of the last final block."""
     certificate: str
-    """Quorum certificate of the last final block, as hex-encoded canonical msgpack. Empty at height
-    0.
-    """
+    """The last final block's certificate, as canonical msgpack in hex. Empty at height 0."""
     rows: Count
     files: tuple[BackupFile, ...]
     digest: str = ""

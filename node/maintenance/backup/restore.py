@@ -41,9 +41,7 @@ from tallystick.node.storage.keyring import has_keyring
 
 @dataclass(frozen=True, slots=True)
 class RestoreResult:
-    """The result of a restore: the backup's manifest and the verification report of the restored
-    ledger.
-    """
+    """The backup's manifest, and the verification report of the restored ledger."""
 
     manifest: Manifest
     report: Report
@@ -172,9 +170,7 @@ def read_backup_rows(
 
 
 def read_backup_file(backup: Path, entry: BackupFile) -> bytes:
-    """Read a backup file. Raises `OperationalError` if its size or hash does not match the
-    manifest.
-    """
+    """Read a backup file. Raises `OperationalError` unless it has the listed size and hash."""
     path = backup / entry.name
     if entry.bytes > FILE_BYTES_MAX:
         raise OperationalError(

@@ -145,9 +145,7 @@ def count_required_reports(members: MemberSet) -> int:
 
 
 def select_highest_certificate(reports: Sequence[Report]) -> Certificate | None:
-    """Return the highest prepared or commit certificate of the reports' epoch, as a view change
-    would.
-    """
+    """Return the highest prepared or commit certificate of the epoch, as a view change would."""
     certificates = [
         certificate
         for report in reports

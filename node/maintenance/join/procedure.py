@@ -33,9 +33,7 @@ from tallystick.node.maintenance.verify.procedure import verify
 
 @dataclass(frozen=True, slots=True)
 class JoinResult:
-    """The result of a join: the new ledger's height and state root, and the validators that sent
-    invalid data.
-    """
+    """The new ledger's height and state root, and the validators that sent invalid data."""
 
     height: int
     state_root: bytes

@@ -45,9 +45,7 @@ from tallystick.node.maintenance.verify.findings import Progress, ignore_progres
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 
 FAILURES_MAX = 24
-"""Consecutive failed requests after which the download gives up: six for each of four
-validators.
-"""
+"""Consecutive failed requests after which the download stops: six for each of four validators."""
 
 
 RETRY_WAIT_MS_MAX = 20_000
@@ -107,9 +105,7 @@ class SnapshotSources(Protocol):
     """The validators from which a snapshot can be requested."""
 
     async def list_validators(self) -> list[NodeId]:
-        """Return the sorted ids of the connected validators, or an empty list if none connects in
-        time.
-        """
+        """Return the sorted ids of the connected validators, or none if none connects in time."""
         ...
 
     async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None:
@@ -309,9 +305,7 @@ class SnapshotFetcher:
     def _discard_download_and_source(
         self, builder: SnapshotBuilder, error: BoundaryTooRecent
     ) -> None:
-        """Discard a download that started at too recent a block, and stop using the source that
-        suggested this starting point.
-        """
+        """Discard a download that started too late, and drop the source of its starting point."""
         if self._boundary_source is not None:
             self.dropped_peers[self._boundary_source] = str(error)
             _log.warning("source dropped", source=self._boundary_source, why=str(error))
@@ -355,9 +349,7 @@ class SnapshotFetcher:
     async def _fetch_outlines(
         self, peer: NodeId, builder: SnapshotBuilder, anchor: Certificate | None
     ) -> bool:
-        """Download the next blocks, without their transactions, from one validator. Return False if
-        it supplied no valid blocks.
-        """
+        """Download the next outlines from a validator. Return False if it sent no valid ones."""
         last_height = HEIGHT_MAX if anchor is None else anchor.height
         request = OutlinesRequest(builder.height + 1, last_height)
         response = await self._request_with_retry(peer, request)
@@ -449,9 +441,7 @@ class SnapshotFetcher:
     # State
 
     async def _find_resumable_source(self, builder: SnapshotBuilder) -> NodeId | None:
-        """Return the validator that was serving an interrupted state download, if it is still
-        connected.
-        """
+        """Return the source of an interrupted state download, if it is still connected."""
         download = builder.state_download_progress
         if download is None:
             return None
@@ -506,9 +496,7 @@ class SnapshotFetcher:
         return True
 
     async def _download_state_chunks(self, builder: SnapshotBuilder, source: NodeId) -> bool:
-        """Download the state chunks from `source`. Return False if the state download must be
-        restarted.
-        """
+        """Download the state from `source`. Return False if the download must be restarted."""
         has_failed_once = False
         self._tried_state_sources.add(source)
         deadline_s = self.clock_s() + self._state_seconds_max
@@ -545,9 +533,7 @@ class SnapshotFetcher:
     async def _request_with_retry(
         self, peer: NodeId, request: CatchUpMessage
     ) -> CatchUpMessage | None:
-        """Send a request and return the response, or None on timeout. Waits and retries if the
-        validator is rate limiting.
-        """
+        """Return the response, or None on timeout. Retry while the validator is rate limiting."""
         start_s = self.clock_s()
         waited_ms = 0.0
         response = await self.sources.ask(peer, request)

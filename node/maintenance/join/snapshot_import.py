@@ -256,9 +256,7 @@ class SnapshotBuilder:
         return len(blocks)
 
     def _verify_chain(self, blocks: tuple[BlockOutline, ...]) -> bytes:
-        """Check that the blocks extend the chain within one epoch, and return the hash of the last
-        block.
-        """
+        """Check that the blocks extend the chain within one epoch, and return the last hash."""
         block_hash = self.link
         for height, block in enumerate(blocks, self.height + 1):
             header = block.header

@@ -115,9 +115,7 @@ class Archive:
 
 
 class ArchivedBlocks:
-    """Looks up archived blocks by height. Unreadable files are skipped and recorded in
-    `read_errors`.
-    """
+    """Looks up archived blocks by height. Unreadable files are skipped (see `read_errors`)."""
 
     def __init__(self, archive: Archive) -> None:
         """Index the archive's files. Raises `OperationalError` if the folder cannot be read."""
@@ -131,9 +129,7 @@ class ArchivedBlocks:
         self.read_errors: dict[Path, str] = {}
 
     def covers_up_to(self, height: int) -> bool:
-        """Return whether the file names cover every block from 1 to `height`. File contents are not
-        checked.
-        """
+        """Return whether the files cover blocks 1 to `height`, according to their names alone."""
         return all(
             first <= last + 1
             for first, last in zip(

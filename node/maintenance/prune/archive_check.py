@@ -50,9 +50,7 @@ class ArchiveReport:
     last: int
     """The highest block that was checked."""
     errors: tuple[str, ...]
-    """One message per damaged file and per gap, including a gap between the archive and the
-    ledger.
-    """
+    """One message per damaged file and per gap, including one between archive and ledger."""
 
 
 def check_archive(

@@ -52,16 +52,12 @@ STEP_BLOCKS: Final = 64
 """Blocks per request, working downwards. The range shrinks if no validator has all of it."""
 
 ATTEMPTS_PER_VALIDATOR: Final = 2
-"""Attempts per validator. One that was rate limiting should have capacity again by the second
-attempt.
-"""
+"""A validator that was rate limiting should have capacity again by the second attempt."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
 RecordFinder = Callable[[int], Iterable[BlockRecord]]
-"""Callback that returns a source's records for a height, unverified and possibly without
-transactions.
-"""
+"""Returns a source's records for a height, unverified and possibly without transactions."""
 
 
 class LocalBlocks:
@@ -117,9 +113,7 @@ class LocalBlocks:
         return None if boundary is None else (boundary,)
 
     def read_epoch_steps(self, epoch: int) -> list[EpochStep] | None:
-        """Return the validator set changes from genesis to `epoch`, or None if one is
-        unreadable.
-        """
+        """Return the validator set changes up to `epoch`, or None if one is unreadable."""
         try:
             return [self._read_epoch_step(index + 1) for index in range(epoch)]
         except CorruptRowError:

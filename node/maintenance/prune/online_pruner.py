@@ -49,9 +49,7 @@ _log = structlog.get_logger("pruning")
 
 @dataclass(frozen=True, slots=True)
 class PendingDeletions:
-    """Ledger rows that are ready to be pruned, split into batches that each take one database
-    write.
-    """
+    """Ledger rows that are ready to be pruned, in batches that each take one database write."""
 
     read_at_height: int
     steps: list[Pairs]
@@ -86,9 +84,7 @@ class Pruner:
         self._task = start_background_task(self._prune_loop(), "pruning")
 
     async def stop(self) -> None:
-        """Stop after the current block range, because the database must not be closed during a
-        read.
-        """
+        """Stop after the current block range, so that the database is not closed during a read."""
         self._stopping.set()
         if self._task is not None:
             await self._task
@@ -99,9 +95,7 @@ class Pruner:
             pause_s = await self.prune_next_range()
 
     async def prune_next_range(self) -> float:
-        """Prune the next block range, if any, and return the seconds to wait before the next
-        one.
-        """
+        """Prune the next block range, if any, and return the seconds to wait afterwards."""
         started_s = time.monotonic()
         try:
             deletions = await asyncio.to_thread(self._next_deletions)

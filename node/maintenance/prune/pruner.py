@@ -67,9 +67,7 @@ one segment.
 _PAYMENT_KIND: Final = NUMBER_BY_KIND[Payment]
 _encode = msgspec.msgpack.Encoder().encode
 _decode_outcome = OUTCOME.decode_trusted
-"""Decodes an outcome without the canonical encoding check, which was done when the block was
-certified.
-"""
+"""Skips the check for canonical encoding, which was done when the block was certified."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,9 +329,7 @@ class _DeletionSteps:
                 self._pairs[key] = self._carried_rows[key] = PENDING_RECORD.encode(pending_record)
 
     def _is_id_indexed_at(self, key: bytes, height: int) -> bool:
-        """Return whether the index entry for a payment id still points to the block being pruned. A
-        later block may have reused the id.
-        """
+        """Return whether an id's row still points to this block. A later one may have reused it."""
         stored = self._store.get(key)
         return stored is not None and schema.unpack_position(stored, 32)[0] == height
 

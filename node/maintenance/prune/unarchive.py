@@ -278,9 +278,7 @@ def _verify_blocks(
 
 
 def _is_id_reused(store: Store, key: bytes, first: int) -> bool:
-    """Return whether an archived transaction's id (idempotency key) has since been reused by a
-    transaction that is still in the ledger.
-    """
+    """Return whether a transaction in the ledger has reused an archived transaction's id."""
     stored = store.get(key) if key[:1] == schema.TAKEN else None
     return stored is not None and schema.unpack_position(stored, 32)[0] >= first
 

@@ -72,9 +72,7 @@ class RepairTarget:
     genesis: Genesis
     is_validator: bool
     guard_record: bytes | None = None
-    """The record from the double-sign guard file, or None for an observer or a key that never
-    signed.
-    """
+    """The double-sign guard file's record. None for an observer or a key that never signed."""
     keys: Keys = ()
     """The keys that decrypt the data folder. Empty if it is unencrypted."""
     archive: Archive | None = None
@@ -356,9 +354,7 @@ def _read_raft_final_height(source: Store) -> int:
 
 
 def _may_lack_early_blocks(source: Store | None) -> bool:
-    """Return whether the damaged ledger was pruned or joined from a snapshot, in which case its
-    early blocks may be unavailable.
-    """
+    """Return whether the damaged ledger was pruned or joined from a snapshot."""
     try:
         if source is None or read_boundary(source) is not None:
             return source is not None

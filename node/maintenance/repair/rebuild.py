@@ -34,16 +34,12 @@ validators.
 """
 
 FetchPeerBlocks = Callable[[int], Awaitable[Blocks | None]]
-"""Callback that requests blocks from the next peer, starting at a height. Returns None on
-timeout.
-"""
+"""Requests blocks from the next peer, starting at a height. Returns None on timeout."""
 
 
 @dataclass(slots=True)
 class LedgerRebuilder:
-    """Rebuilds a ledger into `target`. `source` is the damaged ledger, or None if it cannot be
-    opened.
-    """
+    """Rebuilds a ledger into `target`. `source` is the damaged one, or None if it is unusable."""
 
     genesis: Genesis
     source: Store | None

@@ -28,9 +28,7 @@ SPARE_ID_ADVICE = (
 
 
 class VoteRecordLost(OperationalError):
-    """Raised when a validator's record of its votes is damaged, so that its node id must not be
-    used again.
-    """
+    """Raised when a validator's record of its votes is damaged. Its id must not be used again."""
 
     def __init__(self, detail: str) -> None:
         super().__init__(f"{detail}. {SPARE_ID_ADVICE}.")
@@ -44,9 +42,7 @@ class Commitments:
 
     rows: dict[bytes, bytes]
     lost_batches: tuple[str, ...] = ()
-    """One message per unreadable batch of stored payments. f other validators also store each
-    batch.
-    """
+    """One message per unreadable batch of payments. f other validators also store each batch."""
 
 
 def recover_commitments(

@@ -93,9 +93,7 @@ class History:
         return max(heights, default=0)
 
     def add_ledger(self, name: str, store: Store) -> None:
-        """Add a ledger or an unpacked backup. Raises `OperationalError` if it belongs to another
-        network.
-        """
+        """Add a ledger or an unpacked backup. Raises `OperationalError` for another network's."""
         try:
             check_network(store, self.genesis)
         except OperationalError as error:
@@ -110,9 +108,7 @@ class History:
             self.states.append(StoredState(name, last_height, store))
 
     def add_archive(self, archive: Archive) -> None:
-        """Add an archive. Raises `OperationalError` if it belongs to another network or its key is
-        missing.
-        """
+        """Add an archive. Raises `OperationalError` for another network's, or a missing key."""
 
         def open_lookup(file: ArchiveFile) -> Callable[[bytes], bytes | None]:
             return dict(archive.read_rows(file)).get

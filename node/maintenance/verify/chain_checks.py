@@ -72,9 +72,7 @@ class ChainVerifier:
     """Number of blocks that could be read."""
     transaction_count: int = 0
     complete_from: int = 1
-    """Height from which blocks must include their transactions
-    (`node.core.sync.block_outlines`).
-    """
+    """Height from which blocks must include their transactions (see `block_outlines`)."""
     used_id_count: int = 0
     rejected_count: int = 0
     ended_count: int = 0
@@ -234,9 +232,7 @@ class ChainVerifier:
         return None
 
     def _verify_epoch_end(self, height: int, record: BlockRecord) -> None:
-        """If the block is the last of its epoch, check that the stored validator set for the next
-        epoch is the one that the block commits to.
-        """
+        """If the block ends its epoch, check the stored validator set of the next epoch."""
         if record.result.next_epoch != NO_CHANGE:
             self.epoch += 1
             self._verify_validator_set(self.epoch, record)
@@ -322,9 +318,7 @@ class ChainVerifier:
             return []  # reported by the root and outcome checks
 
     def _verify_transaction_index(self, record: BlockRecord, index: int, outcome: Outcome) -> None:
-        """Verify the index row that marks this transaction as processed and records its
-        position.
-        """
+        """Verify the index row that records this transaction's position."""
         height, time_ms = record.header.height, record.header.time_ms
         uses_id = outcome.reason not in ID_NOT_CONSUMED_REASONS
         if uses_id:
@@ -358,9 +352,7 @@ class ChainVerifier:
     def _verify_final_outcome_index(
         self, record: BlockRecord, index: int, outcome: Outcome
     ) -> None:
-        """Verify the index entry that points to the final outcome of a payment that was held for
-        manual review.
-        """
+        """Verify the index row that points to the final outcome of a held payment."""
         height = record.header.height
         key = schema.ENDED + outcome.digest
         self.ended_count += 1

@@ -33,9 +33,7 @@ UNREADABLE_HEIGHTS_MAX: Final = 1_000
 
 
 def decode_block_record(value: bytes) -> BlockRecord:
-    """Decode a stored block record. Raises `CorruptRowError` if it is malformed or not
-    canonical.
-    """
+    """Decode a block record. Raises `CorruptRowError` if it is malformed or not canonical."""
     try:
         record = BLOCK_RECORD.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -121,9 +119,7 @@ def find_last_final_block(store: Store, first_height: int = 1) -> tuple[int, byt
 
 
 def find_lowest_height(store: Store) -> int:
-    """Return the height of the first stored block, for use when the pruning boundary is
-    unreadable.
-    """
+    """Return the height of the first stored block, in case the pruning boundary is unreadable."""
     try:
         return next((schema.height_from_key(key) for key, _ in store.scan(schema.BLOCK)), 1)
     except OperationalError:

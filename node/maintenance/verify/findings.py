@@ -49,9 +49,7 @@ class Depth(IntEnum):
     RECORDS = 1
     """Checks that every row decodes, keys are well-formed and no height is missing."""
     HEADERS = 2
-    """Also checks headers, block hashes, history roots and certificates, from genesis to the last
-    final block.
-    """
+    """Also checks the headers, hashes, history roots and certificates of all final blocks."""
     MERKLE = 3
     """Also checks transactions, outcomes and state against their certified roots, as well as used
     ids, rejected transactions and expiry windows.

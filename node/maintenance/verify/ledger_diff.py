@@ -53,9 +53,7 @@ KEYS_MAX = 100
 
 @dataclass(frozen=True, slots=True)
 class ComparedBlock:
-    """A block as reported by one of the compared ledgers. `bodies` and `outcomes` are None if
-    unavailable.
-    """
+    """A block as a compared ledger reports it. `bodies` and `outcomes` are None if unavailable."""
 
     header: Header
     result: Result
@@ -66,9 +64,7 @@ class ComparedBlock:
 
 
 class ComparedLedger(Protocol):
-    """One of the two ledgers being compared. Its methods raise `OperationalError` on read
-    errors.
-    """
+    """One of the two compared ledgers. Its methods raise `OperationalError` on read errors."""
 
     @property
     def name(self) -> str: ...
@@ -340,9 +336,7 @@ def _reexecute_block(
     progress: Progress,
     open_scratch: Callable[[], WritableStore],
 ) -> Layer | None:
-    """Re-execute the block with this release. Return None if neither side has all blocks up to
-    it.
-    """
+    """Re-execute the block with this release, or return None if no side has all earlier blocks."""
     stores = (ledger_a.store, ledger_b.store)
     complete_stores = (store for store in stores if store and first_complete_height(store) == 1)
     source = next(complete_stores, None)
@@ -372,9 +366,7 @@ def _add_execution_result(
     block_a: ComparedBlock,
     block_b: ComparedBlock,
 ) -> None:
-    """Record which of the two compared ledgers agrees with this process's re-execution of the
-    block, and which state keys differ between them.
-    """
+    """Record which ledger agrees with the local execution, and which state keys differ."""
     if local_layer.result == block_a.result:
         difference.agreeing_side = "A"
     elif local_layer.result == block_b.result:
@@ -401,9 +393,7 @@ def _add_execution_result(
 
 
 def _read_row_at_height(ledger: ComparedLedger, key: bytes, height: int) -> bytes | None:
-    """Read a row from one of the compared ledgers. Return None unless that ledger is exactly at
-    `height` and its database is accessible.
-    """
+    """Return a row, or None unless the ledger's database is accessible and exactly at `height`."""
     return ledger.store.get(key) if ledger.store is not None and ledger.height == height else None
 
 
@@ -433,9 +423,7 @@ def _differing_fields(left: Struct, right: Struct) -> list[str]:
 def _first_differing_index(
     items_a: Sequence[bytes] | None, items_b: Sequence[bytes] | None
 ) -> int | None:
-    """Return the first index at which two lists differ or one ends early. Return None if they are
-    equal or either is None.
-    """
+    """Return the first index at which two lists differ or one ends, if both are available."""
     if items_a is None or items_b is None:
         return None
     for index, (left, right) in enumerate(zip(items_a, items_b, strict=False)):
@@ -447,9 +435,7 @@ def _first_differing_index(
 def _common_signers(
     certificate_a: Certificate | None, certificate_b: Certificate | None
 ) -> list[int]:
-    """Return the validators that signed both certificates. If both certificates are valid, these
-    validators equivocated.
-    """
+    """Return the validators that signed both certificates. They equivocated if both are valid."""
     if certificate_a is None or certificate_b is None:
         return []
     return sorted(

@@ -24,9 +24,7 @@ from tallystick.node.maintenance.verify.checked_reads import CorruptRowError, re
 from tallystick.node.maintenance.verify.findings import Depth, Findings, Progress
 
 BLOCKS_PER_WRITE = 64
-"""Blocks executed between writes to the temporary ledger, which keeps a few thousand rows in
-memory.
-"""
+"""Blocks between writes to the temporary ledger, which keeps a few thousand rows in memory."""
 
 DERIVED_TABLES = (
     schema.ACCOUNT,
@@ -141,9 +139,7 @@ def describe_difference(layer: Layer, record: BlockRecord) -> str:
 
 
 def compare_rows(stored: Store, recomputed: Store, findings: Findings) -> None:
-    """Report every derived row that is missing, unexpected or different from the result of
-    re-execution.
-    """
+    """Report every derived row that is missing, unexpected or different after re-execution."""
     for table in DERIVED_TABLES:
         for key, stored_value, recomputed_value in iter_differing_rows(stored, recomputed, table):
             if stored_value is None:

@@ -60,9 +60,7 @@ class Epochs:
         return self._sets.get(epoch)
 
     def verify_certificate(self, certificate: Certificate) -> None:
-        """Raise `Refused(BAD_CERTIFICATE)` unless a quorum of the epoch's validators signed the
-        certificate.
-        """
+        """Raise `Refused(BAD_CERTIFICATE)` unless a quorum of the epoch's validators signed."""
         members = self.get_validator_set(certificate.epoch)
         if members is None:
             raise Refused(

@@ -49,9 +49,7 @@ def check_expiry_windows(store: Store, row_count: int, findings: Findings) -> in
 
 
 def _check_window(store: Store, key: bytes, value: bytes, findings: Findings) -> int:
-    """Check the stored replay protection entries of one time window against their hash in the
-    ledger state. Return the number of rows read.
-    """
+    """Check one window's entries against its state record, and return the number of rows read."""
     try:
         record = decode_window_record(value)
         start_ms = int.from_bytes(key[-8:], "big")

@@ -1,3 +1,1 @@
-"""Fraud models, which turn a payment's features into an anomaly score. Each implements
-`score_scale.Model`.
-"""
+"""Fraud models (`score_scale.Model`), which turn a payment's features into an anomaly score."""

@@ -34,9 +34,7 @@ class TrainedTrees:
     def __init__(
         self, text: str, scale: Scale, digest: bytes, spread: FeatureDistributions | None = None
     ) -> None:
-        """Load the model. Raise `OperationalError` if LightGBM rejects `text` or the model uses
-        different features.
-        """
+        """Raises `OperationalError` if LightGBM rejects `text` or it uses different features."""
         self.digest = digest
         self.spread = spread or {}
         """The feature distributions of the training data."""
@@ -58,9 +56,7 @@ class TrainedTrees:
         return predict_raw_scores(self._booster, rows, self._inputs)
 
     def feature_contributions(self, features: Features) -> Sequence[float]:
-        """Return each feature's contribution to the raw output (TreeSHAP, Lundberg and Lee
-        2017).
-        """
+        """Return each feature's share of the raw output (TreeSHAP, Lundberg and Lee 2017)."""
         row = build_feature_matrix([features], self._inputs)
         contributions = np.asarray(self._booster.predict(row, pred_contrib=True, num_threads=1))[0]
         by_name = dict(zip(self._inputs, contributions[:-1], strict=True))
@@ -81,9 +77,7 @@ def load_booster(text: str) -> lightgbm.Booster:
 
 
 def predict_raw_scores(booster: lightgbm.Booster, rows: Rows, inputs: Sequence[str]) -> list[int]:
-    """Return the raw model output for each payment, in thousandths. Higher values are more
-    anomalous.
-    """
+    """Return each payment's raw output in thousandths. Higher values are more anomalous."""
     if not rows:
         return []
     predictions = booster.predict(build_feature_matrix(rows, inputs), raw_score=True, num_threads=1)

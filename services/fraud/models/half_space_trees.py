@@ -31,9 +31,7 @@ WINDOW: Final = 1_000
 """Window size in payments. Each payment is compared with the previous window."""
 SCALE_FIRST: Final = 1_000
 SCALE_MAX: Final = 10_000
-"""Number of raw scores after which the scale is recalibrated. The first calibration uses
-`SCALE_FIRST`.
-"""
+"""Raw scores between calibrations of the scale. The first calibration uses `SCALE_FIRST`."""
 LEARNED_PER_S: Final = 10
 """Maximum number of payments learned per second once the trees produce scores. A flood then cannot
 erase what they have learned, and uses little CPU.
@@ -106,9 +104,7 @@ class OnlineTrees:
             self._calibration_scores = []
 
     def score(self, features: Features) -> int | None:
-        """Return the payment's score in basis points, or None until the trees have seen enough
-        payments.
-        """
+        """Return the score in basis points, or None until the trees have seen enough payments."""
         raw = self._compute_raw_score(features)
         return None if self._scale is None or raw is None else self._scale.score(raw)
 

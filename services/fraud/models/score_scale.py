@@ -35,9 +35,7 @@ class Scale(Struct, frozen=True):
 
 
 def calibrate_scale(legitimate_scores: Sequence[int]) -> Scale:
-    """Calibrate a scale from the raw outputs for legitimate payments. `legitimate_scores` must not
-    be empty.
-    """
+    """Calibrate a scale from the raw outputs for one or more legitimate payments."""
     ranked = sorted(legitimate_scores)
     tail_counts = (int(len(ranked) / 10 ** (step / DECADE)) for step in range(1, STEPS + 1))
     return Scale(tuple(ranked[len(ranked) - 1 - count] for count in tail_counts))

@@ -96,9 +96,7 @@ class TrainingResult(Struct, frozen=True):
 
 
 def train_model(examples: Sequence[Example], feature_version: int = VERSION) -> TrainingResult:
-    """Train a model on examples in ledger order. Raise `OperationalError` if there is not enough
-    data.
-    """
+    """Train on examples in ledger order. Raises `OperationalError` if there are too few."""
     fraud_count = sum(example.is_fraud for example in examples)
     if len(examples) < EXAMPLES_MIN or fraud_count < FRAUD_MIN:
         raise OperationalError(
@@ -155,9 +153,7 @@ def hash_examples(examples: Sequence[Example], feature_version: int = VERSION) -
 
 
 def _is_held_out(example: Example) -> bool:
-    """Return whether the payer belongs to the half of the accounts that is held out from
-    training.
-    """
+    """Return whether the payer is in the half of the accounts that is held out from training."""
     return bool(sha256(example.payer).digest()[0] & 1)
 
 

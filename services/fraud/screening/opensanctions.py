@@ -41,11 +41,7 @@ _LEI_OR_IBAN: Final = re.compile(r"[A-Z0-9]{18}[0-9]{2}|[A-Z]{2}[0-9]{2}[A-Z0-9]
 
 
 def read_opensanctions(path: Path) -> SanctionsList:
-    """Read the list.
-
-    Raises:
-        InvalidListFile: The header lacks a required column, or a row is malformed.
-    """
+    """Read the list. Raises `InvalidListFile` for a missing column or a malformed row."""
     rows = iter_csv_rows(path)
     line, header = next(rows, (1, list[str]()))
     header = ["_".join(column.lower().split()) for column in header]

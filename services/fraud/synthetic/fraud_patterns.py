@@ -27,9 +27,7 @@ Pattern = Callable[[Random, Population, int], Iterator[PaymentAttempt]]
 def generate_mule_ring(
     rng: Random, population: Population, begin_ms: int
 ) -> Iterator[PaymentAttempt]:
-    """Generate a mule ring: victims pay a few mules, who forward almost everything within the
-    hour.
-    """
+    """Generate a mule ring: victims pay a few mules, who forward almost all within the hour."""
     case_id = rng.getrandbits(48)
     boss = _pick_fraudster_account(rng, population, f"boss {case_id}")
     divisor = _random_amount_divisor(rng)
@@ -68,9 +66,7 @@ def generate_account_takeover(
 def generate_structuring(
     rng: Random, population: Population, begin_ms: int
 ) -> Iterator[PaymentAttempt]:
-    """Generate structuring: a large sum is sent to one payee in parts that each stay within the
-    limit.
-    """
+    """Generate structuring: a large sum goes to one payee in parts that stay within the limit."""
     person = rng.choice(population.people)
     time_ms = begin_ms
     payer = person.account
@@ -88,9 +84,7 @@ def generate_structuring(
 def generate_phone_scam(
     rng: Random, population: Population, begin_ms: int
 ) -> Iterator[PaymentAttempt]:
-    """Generate a phone scam: several victims send large payments to one account, which is emptied
-    in between.
-    """
+    """Generate a phone scam: victims pay large sums to one account, which is emptied in between."""
     case_id = rng.getrandbits(48)
     scammer = _pick_fraudster_account(rng, population, f"caller {case_id}")
     time_ms = begin_ms
@@ -163,16 +157,12 @@ HELD_OUT_PATTERNS: Final[dict[str, Pattern]] = {
 
 
 def _random_amount_divisor(rng: Random) -> int:
-    """Return a random divisor that scales down the amounts of a simulated fraud, because most fraud
-    involves amounts similar to legitimate payments.
-    """
+    """Return a divisor for a case's amounts, because most fraud involves ordinary amounts."""
     return rng.choice((1, 2, 5, 10, 20))
 
 
 def _pick_fraudster_account(rng: Random, population: Population, name: str) -> bytes:
-    """Return a fraudster's account: either one rented from a resident or one opened for this
-    case.
-    """
+    """Return an account that is either rented from a resident or opened for this case."""
     return _random_resident(rng, population) if rng.random() < 0.5 else population.account(name)
 
 

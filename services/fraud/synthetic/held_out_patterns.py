@@ -155,9 +155,7 @@ def _generate_cash_out(
 
 
 def _sample_residents(rng: Random, population: Population, count: int) -> list[bytes]:
-    """Return the accounts of `count` distinct residents, preferring those who were present on the
-    first day.
-    """
+    """Return `count` distinct residents' accounts, preferring those present on the first day."""
     people = rng.sample(population.people, len(population.people))
     people.sort(key=lambda person: person.opened_day)
     return [person.account for person in people[:count]]
@@ -181,9 +179,7 @@ def _random_amount(rng: Random, median: int, minimum: int, maximum: int) -> int:
 
 
 def _round_randomly(rng: Random, amount: int) -> int:
-    """Return the amount as a customer might enter it: exact, or rounded down to a multiple of 1, 10
-    or 50.
-    """
+    """Return the amount as a customer might enter it: exact, or rounded down to 1, 10 or 50."""
     step = rng.choice((1, 1, 1, 1_00, 10_00, 50_00))
     return amount // step * step if amount >= 10 * step else amount
 

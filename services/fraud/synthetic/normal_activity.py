@@ -51,9 +51,7 @@ def generate_legitimate_day(
 def _generate_everyday_payments(
     rng: Random, population: Population, person: Person, midnight_ms: int
 ) -> Iterator[PaymentAttempt]:
-    """Yield a resident's everyday payments: purchases, mostly at their usual shops, and occasional
-    payments to friends.
-    """
+    """Yield a resident's purchases, mostly at their usual shops, and payments to friends."""
     purchases = int(person.purchases_per_day + rng.random())
     for _ in range(purchases):
         if rng.random() < 0.03:
@@ -96,9 +94,7 @@ def _generate_shared_bill(
 def _generate_club_fees(
     rng: Random, population: Population, residents: list[Person], midnight_ms: int
 ) -> Iterator[PaymentAttempt]:
-    """Yield a club's payments: the treasurer collects annual fees over a few days and pays the
-    bills later.
-    """
+    """Yield a club's annual fees, which its treasurer collects over a few days and then spends."""
     treasurer, *members = rng.sample(residents, min(len(residents), rng.randint(12, 30)))
     fee = rng.choice((30_00, 60_00, 120_00))
     for member in members:

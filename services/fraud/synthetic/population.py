@@ -55,9 +55,7 @@ class Population:
     kinds: dict[bytes, CustomerKind] = field(default_factory=dict)
 
     def account(self, name: str) -> bytes:
-        """Derive an account id for someone outside the simulated population, such as a
-        fraudster.
-        """
+        """Derive the account id of an outsider, such as a fraudster."""
         return derive_account_id(self.name, name)
 
     def limit(self, account: bytes) -> int:
