@@ -5,10 +5,10 @@ snapshots and the check for removal. `node.composition` assembles them into a no
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any
 
-from tallystick.common.background_tasks import start_background_task
+from tallystick.common.background_tasks import cancel_and_wait, start_background_task
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.transport.peer_connections import PeerConnections
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
@@ -24,9 +24,7 @@ from tallystick.node.maintenance.prune.online_pruner import (
 )
 from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotPolicy, SnapshotService
 from tallystick.node.node_keys import rotate_key_files
-from tallystick.node.preflight import (
-    removal_message,
-)
+from tallystick.node.preflight import removal_message
 from tallystick.node.runtime.event_loop import Driver
 from tallystick.node.runtime.signature_workers import (
     InlineVerifiers,
@@ -48,22 +46,14 @@ REMOVAL_CHECK_SECONDS = 1.0
 """Interval between checks for peers reporting that this validator was removed."""
 
 
-def _prepare_data_folder(folder: Path) -> Path:
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if (message := find_unfinished_operation(folder)) is not None:
-        raise OperationalError(message)
-    return folder
-
-
 def open_node_store(config: NodeConfig) -> NodeStore:
     """Open the node's database with the keys configured in [storage]."""
     keys = open_keys(config.storage.sources, config.source.parent)
     ignore_rekey_signal()
-    return open_store(
-        _prepare_data_folder(config.data),
-        keys,
-        f"`tallystick node encrypt --config {config.source}`",
-    )
+    config.data.mkdir(mode=0o700, parents=True, exist_ok=True)
+    if (message := find_unfinished_operation(config.data)) is not None:
+        raise OperationalError(message)
+    return open_store(config.data, keys, f"`tallystick node encrypt --config {config.source}`")
 
 
 def build_rekeying_components(config: NodeConfig, store: NodeStore) -> tuple[Component, ...]:
@@ -114,8 +104,7 @@ def build_removal_watcher(
         tasks.append(start_background_task(watch_for_removal(), "standing"))
 
     async def stop() -> None:
-        tasks[0].cancel()
-        await asyncio.wait(tasks)
+        await cancel_and_wait(tasks[0])
 
     return Component("standing", start, stop)
 
@@ -133,7 +122,7 @@ def build_pruning_components(
     def open_archive() -> Archive:
         return Archive(folder, _current_storage_keys(store))
 
-    retention_ms = config.storage.keep_days * 24 * 60 * 60 * 1_000
+    retention_ms = config.storage.keep_days * DAY_MS
     idle_pause_s = ledger.genesis.parameters.max_validity_ms / 1_000 / IDLE_PAUSE_DIVISOR
     next_pruning_batch = make_archiver(
         store, ledger.genesis, open_archive, retention_ms, ledger.state.ids.may_be_reused

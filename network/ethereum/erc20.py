@@ -31,7 +31,7 @@ def derive_contract_address(genesis_hash_: bytes, code: str) -> bytes:
 class AssetRegistry:
     """A network's chain id and the mapping between its assets and their contract addresses.
 
-    It is built from the genesis document. Register assets that were added later with `learn`.
+    It is built from the genesis document. Register assets that were added later with `register`.
     """
 
     def __init__(self, genesis: Genesis) -> None:

@@ -143,7 +143,7 @@ class FilterRegistry:
 
     def mark_delivered(self, id_: str, height: int) -> None:
         """Record that a filter's results were delivered up to `height`."""
-        self._store_cursor(id_, height)
+        self._cursors.put(id_, height, refresh=True)
 
     def uninstall(self, filter_id: object) -> bool:
         """Uninstall a filter, and return whether it existed."""
@@ -151,11 +151,8 @@ class FilterRegistry:
             self.find(filter_id)
         except RpcError:
             return False
-        self._store_cursor(cast("str", filter_id), None)
+        self._cursors.put(cast("str", filter_id), None, refresh=True)
         return True
-
-    def _store_cursor(self, filter_id: str, cursor: int | None) -> None:
-        self._cursors.put(filter_id, cursor, refresh=True)
 
 
 def _decode_filter_id(filter_id: object) -> _FilterId:

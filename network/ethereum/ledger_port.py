@@ -115,7 +115,7 @@ class LedgerReader(Directory, Protocol):
     def transfers(self, query: LogQuery) -> Sequence[EthereumPayment]:
         """Return the settled legs that match a query, ordered by block and log index.
 
-        Raises `RpcError(TOO_MUCH)` if more than `LOGS_MAX` match or too many must be scanned.
+        Raises `RpcError(LIMIT_EXCEEDED)` if more than `LOGS_MAX` match or too many must be scanned.
         """
         ...
 

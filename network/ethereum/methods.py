@@ -178,11 +178,8 @@ class MethodDispatcher:
     def _get_code(self, reader: LedgerReader, params: Params) -> str:
         """Return the INVALID opcode for an asset, so that libraries see a deployed contract."""
         resolve_height(reader, _get_param(params, 1))
-        return (
-            "0xfe"
-            if parse_data(_get_param(params, 0), "The address", 20) in self._assets.codes
-            else "0x"
-        )
+        address = parse_data(_get_param(params, 0), "The address", 20)
+        return "0xfe" if address in self._assets.codes else "0x"
 
     def _get_block(self, reader: LedgerReader, params: Params) -> object:
         param = _get_param(params, 0)

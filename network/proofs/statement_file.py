@@ -202,25 +202,13 @@ def build_statement(
     if any(isinstance(record, SignedRecord) for record in records):
         signed_records = tuple(map(_build_statement_record_v2, records))
         return ProvenStatement2(
-            format=FORMAT,
-            version=2,
-            account=AccountId(account),
-            epochs=epochs,
-            records=signed_records,
-            blocks=tuple(blocks),
+            FORMAT, 2, AccountId(account), epochs, signed_records, tuple(blocks)
         )
-    statement_records = [
+    plain_records = tuple(
         StatementRecord(record.value, record.blind, record.state, replace(record.block, epochs=()))
         for record in records
-    ]
-    return ProvenStatement(
-        format="tallystick/statement",
-        version=1,
-        account=AccountId(account),
-        epochs=epochs,
-        records=tuple(statement_records),
-        blocks=tuple(blocks),
     )
+    return ProvenStatement(FORMAT, 1, AccountId(account), epochs, plain_records, tuple(blocks))
 
 
 def _build_statement_record_v2(record: ProvenRecord) -> StatementRecord2:

@@ -128,33 +128,6 @@ def verify_receipt(
     return verifier.verify_expected_payment(verifier.receipt(receipt), expected)
 
 
-def verify_account(
-    account: bytes,
-    value: bytes | None,
-    blind: bytes,
-    proof: StateProof,
-    block: BlockProof,
-    genesis: Genesis,
-) -> Verdict:
-    """Verify offline that an account's state record had a given value after a block.
-
-    Args:
-        account: The 20-byte account id.
-        value: The encoded record, or None to verify that the account did not exist.
-        blind: The record's 32-byte blinding value, or zeros if `value` is None.
-        proof: The Merkle proof from the record to the block's state root.
-        block: The proof that the block is final.
-        genesis: The network's genesis document.
-
-    Returns:
-        A `Verdict` whose `ok` is True if the proof is valid.
-
-    Raises:
-        Refused: The genesis document has no valid validator set.
-    """
-    return Verifier(genesis).record(ACCOUNT_KEY_PREFIX + account, value, blind, proof, block)
-
-
 class Verifier:
     """Verifies proofs for one network.
 

@@ -143,7 +143,7 @@ class PeerConnection:
             if message.type is WSMsgType.BINARY:
                 wait_ms = self._handle_message(message.data, started_ms)
             elif message.type is WSMsgType.TEXT:
-                wait_ms = self._record_invalid_message(
+                wait_ms = self.record_invalid_message(
                     "received a text message instead of binary frames"
                 )
             else:
@@ -159,7 +159,7 @@ class PeerConnection:
         try:
             frames = unpack_frames(message)
         except Refused as error:
-            return self._record_invalid_message(str(error))
+            return self.record_invalid_message(str(error))
         wait_ms = 0
         on_frame = self._sink.on_frame
         peer = self.peer
@@ -168,7 +168,7 @@ class PeerConnection:
                 break
             frame_error = self._find_frame_error(frame)
             if frame_error is not None:
-                wait_ms = max(wait_ms, self._record_invalid_message(frame_error))
+                wait_ms = max(wait_ms, self.record_invalid_message(frame_error))
                 continue
             channel = _CHANNELS_BY_NUMBER[frame[0]]
             wait_ms = max(wait_ms, self._budget.spend(channel, 1, len(frame), now_ms))
@@ -200,16 +200,12 @@ class PeerConnection:
             return "received a second hello"
         return f"channel {channel.name} is not allowed for this peer's role"
 
-    def _record_invalid_message(self, description: str) -> int:
+    def record_invalid_message(self, description: str) -> int:
         """Count an invalid message, and close the connection if the peer has sent too many."""
         _log.warning("garbage", peer=self.peer, what=description)
         if self._budget.record_invalid_message(self._clock()):
             self.close("too many invalid messages")
         return 0
-
-    def blame(self, description: str) -> None:
-        """Count an invalid message against this peer, after the core has rejected its frame."""
-        self._record_invalid_message(description)
 
 
 async def exchange_hellos(socket: Socket, local_hello: Hello, authenticated_id: NodeId) -> None:

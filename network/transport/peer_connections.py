@@ -137,7 +137,7 @@ class PeerConnections:
         """Configure the peer connections. Pass `listen=None` for an observer.
 
         Raises `OperationalError` if this node's key and certificate are unusable. A peer whose
-        certificate does not match its pinned key is not connected, and is listed in `faults`.
+        certificate does not match its pinned key is not connected (see `peer_errors`).
         """
         self._hello = hello
         self._listen = listen
@@ -321,7 +321,7 @@ class PeerConnections:
         """Count a protocol violation against a peer that sent an invalid frame."""
         connection = self._connections.get(peer)
         if connection is not None:
-            connection.blame("the replica rejected the frame as invalid")
+            connection.record_invalid_message("the replica rejected the frame as invalid")
 
     @property
     def connected_peers(self) -> tuple[NodeId, ...]:

@@ -70,8 +70,3 @@ def format_amount(minor: int, exponent: int) -> str:
     digits = str(abs(minor)).rjust(exponent + 1, "0")
     sign = "-" if minor < 0 else ""
     return f"{sign}{digits[:-exponent]}.{digits[-exponent:]}" if exponent else sign + digits
-
-
-def saturating_sum(left_minor: int, right_minor: int) -> int:
-    """Return the sum of two amounts, capped at AMOUNT_MINOR_MAX."""
-    return min(left_minor + right_minor, bounds.AMOUNT_MINOR_MAX)

@@ -43,7 +43,6 @@ class DataFolder:
         return open_ledger(self.path, self._keys, self._lock)
 
     def open_database(self, name: str) -> NodeStore:
-        """Open the database in the subfolder `name`, creating it if necessary."""
         return open_or_create_store(self.path / name, self._keys)
 
     # Files
@@ -52,14 +51,12 @@ class DataFolder:
         return (self.path / name).exists()
 
     def list_entries(self, name: str) -> list[str]:
-        """Return the sorted entry names of a subfolder."""
         return sorted(entry.name for entry in (self.path / name).iterdir())
 
     def read(self, name: str) -> str:
         return (self.path / name).read_text()
 
     def write(self, name: str, text: str) -> None:
-        """Write a text file atomically."""
         write_file(self.path / name, text.encode())
         sync_folder(self.path)
 
@@ -80,6 +77,15 @@ class DataFolder:
         else:
             path.unlink()
         sync_folder(path.parent)
+
+
+def read_file(path: Path, bytes_max: int) -> bytes:
+    """Read a file, but at most one byte more than `bytes_max`. Raises `OperationalError`."""
+    try:
+        with path.open("rb") as file:
+            return file.read(bytes_max + 1)
+    except OSError as error:
+        raise OperationalError(f"{path}: {error.strerror}") from None
 
 
 def write_file(path: Path, data: bytes) -> None:

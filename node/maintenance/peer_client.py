@@ -81,8 +81,8 @@ def is_response_to(request: CatchUpMessage, message: CatchUpMessage) -> bool:
 
 
 class CatchUpClient:
-    """Implementation of `snapshot_download.SnapshotSources` over peer connections, which are opened
-    on the first call to `members`.
+    """Implementation of `ports.SnapshotSources` over peer connections, which are opened
+    on the first call to `list_validators`.
     """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:
@@ -101,19 +101,15 @@ class CatchUpClient:
             self._links = self._open_links()
             self._links.attach(self)
             await self._links.start()
-            await self._wait_for_connections()
-        try:
-            await asyncio.wait_for(self._any_connected.wait(), PEER_TIMEOUT_SECONDS)
-        except TimeoutError:
-            return []
-        return sorted(self._connected_peers)
+            if await self._wait_for_connection():
+                await asyncio.sleep(CONNECT_GRACE_SECONDS)
+        return sorted(self._connected_peers) if await self._wait_for_connection() else []
 
-    async def _wait_for_connections(self) -> None:
+    async def _wait_for_connection(self) -> bool:
         try:
-            await asyncio.wait_for(self._any_connected.wait(), PEER_TIMEOUT_SECONDS)
+            return await asyncio.wait_for(self._any_connected.wait(), PEER_TIMEOUT_SECONDS)
         except TimeoutError:
-            return
-        await asyncio.sleep(CONNECT_GRACE_SECONDS)
+            return False
 
     async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None:
         """Send a request to a validator and return its response, or None on timeout."""
@@ -160,7 +156,7 @@ class CatchUpClient:
 class PeerBlockFetcher:
     """Requests blocks from the validators in rotation, for rebuilding a damaged ledger.
 
-    Its `ask` method implements `rebuild.FetchPeerBlocks`.
+    Its `request_blocks` method implements `rebuild.FetchPeerBlocks`.
     """
 
     def __init__(self, open_links: Callable[[], PeerLinks]) -> None:

@@ -1,11 +1,11 @@
-"""Interfaces that ledger maintenance depends on: a writable store, and the data folder in which
-databases are swapped.
-"""
+"""The stores, folders and peers that ledger maintenance depends on."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
+from tallystick.network.wire.ids import NodeId
+from tallystick.node.core.messages import CatchUpMessage
 from tallystick.node.core.ports import GuardRecord, Store
 
 
@@ -65,4 +65,16 @@ class Folder(Protocol):
 
     def remove(self, name: str) -> None:
         """Delete a file or a whole folder. A crash may leave the folder partly deleted."""
+        ...
+
+
+class SnapshotSources(Protocol):
+    """The validators from which a snapshot can be requested."""
+
+    async def list_validators(self) -> list[NodeId]:
+        """Return the sorted ids of the connected validators, or none if none connects in time."""
+        ...
+
+    async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None:
+        """Send a request to `peer` and return its response, or None on timeout."""
         ...

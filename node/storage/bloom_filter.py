@@ -34,7 +34,7 @@ DELETED_KEYS_MIN: Final = 1_000_000
 class TableKeyFilter:
     """Bloom filter over the keys of one database table.
 
-    Call `lacking` on any thread and all other methods on the writer thread.
+    Call `find_missing_keys` on any thread and all other methods on the writer thread.
     """
 
     __slots__ = ("_added", "_bits", "_cursor", "_deleted", "_next_bits", "table")

@@ -33,7 +33,12 @@ from tallystick.node.storage.row_encryption import (
     build_decryption_error,
     parse_data_key_number,
 )
-from tallystick.node.storage.write_overlay import Overlay, Pairs, flatten_batches, merge_staged_rows
+from tallystick.node.storage.write_overlay import (
+    Pairs,
+    StagingStore,
+    flatten_batches,
+    merge_staged_rows,
+)
 
 REWRITTEN_ROWS_MAX: Final = 256
 """Maximum rows re-encrypted per write. Takes about 1 ms, so blocks are barely delayed."""
@@ -59,7 +64,7 @@ class BackingStore(Protocol):
     def close(self) -> None: ...
 
 
-class EncryptedStore:
+class EncryptedStore(StagingStore):
     """A key-value store that encrypts every row before writing it to the database.
 
     Call `stage`, `release` and all reads on the event loop thread, `write` on the writer thread,
@@ -82,7 +87,7 @@ class EncryptedStore:
         """
         self._backing = backing
         self._keyring = keyring
-        self._overlay = Overlay()
+        super().__init__()
         self._resident_prefix = resident
         self._table: ResidentTable | None = None
         """The in-memory table. It is loaded lazily, so that a ledger with damaged accounts can
@@ -191,16 +196,6 @@ class EncryptedStore:
     def _read_table(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         return self._decrypt_rows(self._backing.scan(prefix), prefix)
 
-    def stage(self, pairs: Pairs) -> None:
-        self._overlay.stage(pairs)
-
-    @property
-    def mark(self) -> int:
-        """The sequence number of the newest write batch buffered in memory. Pass it to `release`
-        once that batch is on disk.
-        """
-        return self._overlay.mark
-
     def write(self, batches: Sequence[Pairs]) -> None:
         """Write the batches as one atomic, synced write, and re-encrypt a few rows that still use a
         retired key.
@@ -233,12 +228,6 @@ class EncryptedStore:
                 raise
         if scan_complete:
             self._keyring.delete_keys_below(retire_below)
-
-    def release(self, mark: int) -> None:
-        """Drop the buffered write batches up to sequence number `mark`, which are now on disk.
-        Later reads of their keys go to the database.
-        """
-        self._overlay.release(mark)
 
     def verify(self) -> int:
         """Decrypt every row on disk and return the number of rows. Raises `OperationalError` at the

@@ -5,7 +5,7 @@ process exits or crashes.
 import fcntl
 import os
 from pathlib import Path
-from typing import Final
+from typing import Final, Self
 
 from tallystick.network.wire.errors import OperationalError
 
@@ -79,6 +79,12 @@ class FolderLock:
         lock_file(self._fd, folder, fcntl.LOCK_EX)
         os.ftruncate(self._fd, 0)
         os.pwrite(self._fd, f"{os.getpid()}\n".encode(), 0)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.release()
 
     def release(self) -> None:
         """Unlock the folder, so that another process can use it."""

@@ -26,8 +26,14 @@ from tallystick.network.wire.errors import OperationalError
 from tallystick.node.storage.bloom_filter import TableKeyFilter
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.page_files import PageFiles
+from tallystick.node.storage.resident_table import chunk_rows
 from tallystick.node.storage.wal_repair import drop_torn_write
-from tallystick.node.storage.write_overlay import Overlay, Pairs, flatten_batches, merge_staged_rows
+from tallystick.node.storage.write_overlay import (
+    Pairs,
+    StagingStore,
+    flatten_batches,
+    merge_staged_rows,
+)
 
 WRITE_BUFFER_BYTES = 48 * 1024 * 1024
 """Size of the memtable, about 50,000 payments. Over two million payments, LevelDB costs 10% less
@@ -53,7 +59,7 @@ from its own output.
 _UNKNOWN = object()
 
 
-class LevelStore:
+class LevelStore(StagingStore):
     """The node's LevelDB database.
 
     Call `stage`, `release` and all reads on the event loop thread, and `write` on the writer
@@ -74,7 +80,7 @@ class LevelStore:
         data folder.
 
         A caller that already holds the lock passes it as `held`. `filtered_table` is the prefix of
-        a table in which most lookups miss; `lacking` answers for that table from an in-memory Bloom
+        a table in which most lookups miss; `find_missing_keys` serves it from an in-memory Bloom
         filter. A database that is never opened again may set `durable` to False, which skips
         syncing. Raises `OperationalError` if the folder is in use, the database is damaged, or it
         does not exist and `create` is False.
@@ -85,7 +91,7 @@ class LevelStore:
         self._lock = held or FolderLock(folder)
         self._owns_lock = held is None
         self._durable = durable
-        self._overlay = Overlay()
+        super().__init__()
         self._filter = TableKeyFilter(filtered_table) if filtered_table else None
         self._export_lock = threading.Lock()
         self._closed = False
@@ -130,18 +136,12 @@ class LevelStore:
         Implements `Store.find_missing_keys`. The keys must belong to the table that was passed to
         the constructor as `filtered_table`. Returns an empty set if no such table is configured.
         """
-        return (
-            set()
-            if self._filter is None
-            else self._overlay.filter_unstaged(self._filter.find_missing_keys(keys))
-        )
+        if self._filter is None:
+            return set()
+        return self._overlay.filter_unstaged(self._filter.find_missing_keys(keys))
 
     def get_many(self, keys: Collection[bytes]) -> dict[bytes, bytes]:
-        """Skip the optional bulk lookup and return no rows, so that the caller reads each key
-        individually. In LevelDB, bulk reads are no faster.
-
-        Implements `Store.get_many`.
-        """
+        """Return no rows, so that the caller reads each key. Bulk reads would be no faster."""
         return {}
 
     def scan(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -158,16 +158,6 @@ class LevelStore:
             start=key, include_start=False, verify_checksums=True, fill_cache=False
         )
         return self._iter_checked_rows(pairs, key)
-
-    def stage(self, pairs: Pairs) -> None:
-        self._overlay.stage(pairs)
-
-    @property
-    def mark(self) -> int:
-        """The sequence number of the newest write batch buffered in memory. Pass it to `release`
-        once that batch is on disk.
-        """
-        return self._overlay.mark
 
     def write(self, batches: Sequence[Pairs]) -> None:
         """Write the batches in order as one atomic, synced write. After an `OperationalError` the
@@ -208,22 +198,12 @@ class LevelStore:
                 takewhile(lambda stored_key: stored_key[:1] == table, existing_keys)
             )
 
-    def release(self, mark: int) -> None:
-        """Drop the buffered write batches up to sequence number `mark`, which are now on disk.
-        Later reads of their keys go to the database.
-        """
-        self._overlay.release(mark)
-
     def verify(self) -> int:
         """Verify the checksum of every pair and return the number of pairs. Raises
         `OperationalError` at the first corrupt one.
         """
-        return sum(
-            1
-            for _ in self._iter_checked_rows(
-                self._db.iterator(verify_checksums=True, fill_cache=False), b""
-            )
-        )
+        pairs = self._db.iterator(verify_checksums=True, fill_cache=False)
+        return sum(1 for _ in self._iter_checked_rows(pairs, b""))
 
     def export(
         self, tables: Sequence[bytes], chunk_bytes: int
@@ -255,16 +235,9 @@ class LevelStore:
     def _read_chunk(
         self, pairs: Iterator[tuple[bytes, bytes]], chunk_bytes: int
     ) -> list[tuple[bytes, bytes]]:
-        rows: list[tuple[bytes, bytes]] = []
-        size = 0
         with self._export_lock:  # prevents closing the database during iteration
             self._check_open()
-            for key, value in pairs:
-                rows.append((key, value))
-                size += len(key) + len(value)
-                if size >= chunk_bytes:
-                    break
-        return rows
+            return next(chunk_rows(pairs, chunk_bytes), [])
 
     def _iter_checked_rows(
         self, pairs: Iterator[tuple[bytes, bytes]], prefix: bytes

@@ -9,12 +9,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from itertools import takewhile
 
-from tallystick.node.storage.write_overlay import Overlay, Pairs, flatten_batches, merge_staged_rows
+from tallystick.node.storage.write_overlay import (
+    Pairs,
+    StagingStore,
+    flatten_batches,
+    merge_staged_rows,
+)
 
 _UNKNOWN = object()
 
 
-class MemoryStore:
+class MemoryStore(StagingStore):
     """In-memory implementation of `node.core.ports.Store` and the disk writer's `DurableStore`."""
 
     def __init__(self, durable: Mapping[bytes, bytes] | None = None) -> None:
@@ -22,7 +27,7 @@ class MemoryStore:
         self._durable: dict[bytes, bytes] = dict(durable or {})
         self._sorted: list[bytes] | None = None
         """Cached sorted list of the durable keys, or None if it is stale."""
-        self._overlay = Overlay()
+        super().__init__()
 
     def get(self, key: bytes) -> bytes | None:
         value = self._overlay.find(key, _UNKNOWN)
@@ -44,13 +49,6 @@ class MemoryStore:
         durable_rows = [(key, self._durable[key]) for key in keys]
         return merge_staged_rows(durable_rows, self._overlay.get_by_prefix(prefix))
 
-    def stage(self, pairs: Pairs) -> None:
-        self._overlay.stage(pairs)
-
-    @property
-    def mark(self) -> int:
-        return self._overlay.mark
-
     def write(self, batches: Sequence[Pairs]) -> None:
         """Make these batches durable in one atomic step."""
         for key, value in flatten_batches(batches).items():
@@ -60,9 +58,6 @@ class MemoryStore:
                 self._durable.pop(key, None)
             else:
                 self._durable[key] = value
-
-    def release(self, mark: int) -> None:
-        self._overlay.release(mark)
 
     def discard_unsynced(self) -> None:
         """Simulate a crash by discarding everything that was staged but not written."""

@@ -34,15 +34,11 @@ row is longer than this.
 class PageFiles:
     """The files that hold large pages of the accounts table outside LevelDB.
 
-    Call `put` on the writer thread and `whole` on any thread.
+    Call `write_large_pages` on the writer thread and `resolve_row` on any thread.
     """
 
     def __init__(self, folder: Path, read_row: Callable[[bytes], bytes | None]) -> None:
-        """Keep the page files in the database's own folder, so that they are moved and copied with
-        the database.
-
-        `read_row` is a function that reads a key from the database.
-        """
+        """`folder` is the database's own, so that the files are moved and copied with it."""
         sync_folder(folder)  # an earlier process may have been killed before syncing
         self._folder = folder
         self._read_row = read_row
@@ -83,9 +79,7 @@ class PageFiles:
         return _PAGE_POINTER.pack(slot, len(row))
 
     def resolve_row(self, key: bytes, row: bytes) -> bytes:
-        """Resolve a database value: if it is a pointer to a page file, return the file's contents.
-        Otherwise return the value unchanged.
-        """
+        """Return the page that a database value points to, or else the value itself."""
         if not _is_page_pointer(key, row):
             return row
         slot, size = _PAGE_POINTER.unpack(row)

@@ -28,7 +28,7 @@ def encode_entry(key: bytes, row: bytes | None) -> bytes:
     """Encode a key and its value as one table entry: key, length, value. A value of None encodes a
     deletion.
 
-    The key must be `ENTRY_PREFIX_BYTES` bytes long.
+    The key must be `NAME_BYTES` bytes long.
     """
     return key + (_DELETED if row is None else len(row).to_bytes(4, "big") + row)
 
@@ -54,7 +54,7 @@ def rows_in(entries: bytes) -> list[tuple[bytes, bytes | None]]:
 
 
 def row_of(pages: Pages, name: bytes) -> bytes | None:
-    """Return the row whose key is `name` (`ENTRY_PREFIX_BYTES` bytes), or None if there is none."""
+    """Return the row whose key is `name` (`NAME_BYTES` bytes), or None if there is none."""
     page = pages[name[0]]
     if not page:
         return None

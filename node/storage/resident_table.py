@@ -56,8 +56,8 @@ _ALL_PAGES: Final = b"\x01" * 256
 
 
 class ResidentTable:
-    """A table held entirely in memory. Call `get`, `found` and `frozen` on any thread and all other
-    methods on the writer thread.
+    """A table held entirely in memory. Call `get`, `get_many` and `snapshot_rows` on any thread,
+    and all other methods on the writer thread.
     """
 
     __slots__ = (

@@ -7,6 +7,7 @@ encrypts an existing database while the node is stopped.
 
 import shutil
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +19,7 @@ from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.key_encryption_key import KeyEncryptionKey
 from tallystick.node.storage.keyring import KEYRING_FILES, Keyring, has_keyring
 from tallystick.node.storage.leveldb import LevelStore, has_database_files
-from tallystick.node.storage.write_overlay import Pairs
+from tallystick.node.storage.resident_table import chunk_rows
 
 HEIGHT_TABLES: Final = frozenset((schema.BLOCK, schema.LINK, schema.EPOCH, schema.CHECKPOINT))
 """Tables whose keys, such as block heights, are not hashed because they are read in order. An
@@ -56,17 +57,14 @@ def open_store(
             )
         return LevelStore(folder, filtered_table=schema.TAKEN)
     if not is_encrypted:
-        if _has_plain_database(folder):
+        if has_database_files(folder / "ledger"):
             raise OperationalError(
                 f"a key is set in [storage], but the data in {folder} is not encrypted or its "
                 f"keyring is missing. To encrypt it, run {encrypt_command}. If it was already "
                 f"encrypted, restore {' or '.join(KEYRING_FILES)}."
             )
-        lock = FolderLock(folder)
-        try:
+        with FolderLock(folder):
             Keyring.create(folder, keys[0])
-        finally:
-            lock.release()
     database = LevelStore(folder, filtered_table=schema.TAKEN)
     try:
         return create_encrypted_store(database, Keyring.open(folder, keys))
@@ -91,29 +89,23 @@ def encrypt_database(
     row count so far. A crash leaves either the original database or the complete encrypted one;
     call this again to finish. The unencrypted files are deleted but not securely erased.
     """
-    lock = FolderLock(folder)
-    try:
+    with FolderLock(folder):
         if (folder / DONE_FOLDER).exists():  # an earlier run was interrupted after copying
             _install_encrypted_copy(folder)
             return 0
         if has_keyring(folder):
             raise OperationalError(f"the data in {folder} is already encrypted")
-        if not _has_plain_database(folder):
+        if not has_database_files(folder / "ledger"):
             raise OperationalError(
                 f"there is no database in {folder} to encrypt; a new database is encrypted "
                 "when it is created"
             )
         shutil.rmtree(folder / DRAFT_FOLDER, ignore_errors=True)
-    finally:
-        lock.release()
     row_count = _copy_to_encrypted_store(folder, key, on_progress)
-    lock = FolderLock(folder)
-    try:
+    with FolderLock(folder):
         (folder / DRAFT_FOLDER).rename(folder / DONE_FOLDER)
         sync_folder(folder)
         _install_encrypted_copy(folder)
-    finally:
-        lock.release()
     return row_count
 
 
@@ -121,40 +113,22 @@ def _copy_to_encrypted_store(
     folder: Path, key: KeyEncryptionKey, on_progress: Callable[[int], None]
 ) -> int:
     """Write and verify an encrypted copy in the draft folder, and return the number of rows."""
-    plain_store = LevelStore(folder)
-    try:
+    with closing(LevelStore(folder)) as plain_store:
         draft_folder = folder / DRAFT_FOLDER
         draft_folder.mkdir(mode=0o700)
         keyring = Keyring.create(draft_folder, key)
-        encrypted_store = create_encrypted_store(LevelStore(draft_folder), keyring)
-        try:
-            row_count = batch_bytes = 0
-            batch: dict[bytes, bytes | None] = {}
-            for row_key, value in plain_store.scan(b""):
-                batch[row_key] = value
-                row_count += 1
-                batch_bytes += len(row_key) + len(value)
-                if batch_bytes >= COPY_BATCH_BYTES:
-                    _write_if_not_empty(encrypted_store, batch)
-                    batch, batch_bytes = {}, 0
-                    on_progress(row_count)
-            _write_if_not_empty(encrypted_store, batch)
-            on_progress(row_count)
+        with closing(create_encrypted_store(LevelStore(draft_folder), keyring)) as encrypted_store:
+            row_count = 0
+            for rows in chunk_rows(plain_store.scan(b""), COPY_BATCH_BYTES):
+                encrypted_store.write([dict(rows)])
+                row_count += len(rows)
+                on_progress(row_count)
             if encrypted_store.verify() != row_count:
                 raise OperationalError(
                     f"the encrypted copy in {draft_folder} does not match {folder}; "
                     "nothing was changed"
                 )
-            return row_count
-        finally:
-            encrypted_store.close()
-    finally:
-        plain_store.close()
-
-
-def _write_if_not_empty(store: EncryptedStore, batch: Pairs) -> None:
-    if batch:
-        store.write([batch])
+    return row_count
 
 
 def _install_encrypted_copy(folder: Path) -> None:
@@ -169,10 +143,3 @@ def _install_encrypted_copy(folder: Path) -> None:
     sync_folder(folder)
     shutil.rmtree(done_folder)
     sync_folder(folder)
-
-
-def _has_plain_database(folder: Path) -> bool:
-    """Return whether the folder contains a LevelDB database. Callers have already checked that
-    there is no keyring, so it is unencrypted.
-    """
-    return has_database_files(folder / "ledger")

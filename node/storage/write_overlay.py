@@ -86,6 +86,23 @@ class Overlay:
         return staged
 
 
+class StagingStore:
+    """The base of every store: serves staged writes from an `Overlay` until they are durable."""
+
+    def __init__(self) -> None:
+        self._overlay = Overlay()
+
+    def stage(self, pairs: Pairs) -> None:
+        self._overlay.stage(pairs)
+
+    @property
+    def mark(self) -> int:
+        return self._overlay.mark
+
+    def release(self, mark: int) -> None:
+        self._overlay.release(mark)
+
+
 def merge_staged_rows(
     stored_rows: Iterable[tuple[bytes, bytes]], changes: Mapping[bytes, bytes | None]
 ) -> Iterator[tuple[bytes, bytes]]:

@@ -20,13 +20,15 @@ from benches.amlsim_file import keep_first_per_pair, read_payments, with_shuffle
 from benches.runner import BenchParser, run_and_report
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.evaluation import (
+    VIEWS,
     Rank,
+    View,
     compute_rank_keys,
+    iter_visible_examples,
     rank_by_amount,
     rank_by_rules,
     select_alerts,
 )
-from tallystick.services.fraud.evaluation_views import VIEWS, View, iter_visible_examples
 from tallystick.services.fraud.features import UNKNOWN, Features
 from tallystick.services.fraud.payment_record import LabelledPayment
 from tallystick.services.fraud.training_examples import Example

@@ -214,8 +214,8 @@ def _parse_login_settings(table: object, folder: Path, context: str) -> LoginSet
         raise ValueError(
             f"{context}: secret is missing; set it to the file that contains the client secret"
         )
-    acr = _parse_string_set(table.get("acr", []), f"{context}: acr")
-    amr = _parse_string_set(table.get("amr", []), f"{context}: amr")
+    acr = frozenset(_parse_string_list(table.get("acr", []), f"{context}: acr"))
+    amr = frozenset(_parse_string_list(table.get("amr", []), f"{context}: amr"))
     if not acr and not amr:
         raise ValueError(
             f"{context}: set acr or amr to the values that prove a second factor, such as amr = "
@@ -231,10 +231,6 @@ def _require_string(entry: Mapping[str, object], field: str, context: str) -> st
     if not isinstance(value, str) or not value:
         raise ValueError(f"{context}: {field} is missing or is not a string")
     return value
-
-
-def _parse_string_set(value: object, context: str) -> frozenset[str]:
-    return frozenset(_parse_string_list(value, context))
 
 
 def _parse_string_list(value: object, context: str) -> tuple[str, ...]:

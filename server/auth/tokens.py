@@ -248,11 +248,6 @@ class TokenVerifier:
         self._now_ms = now_ms
         self._cache: BoundedCache[str, Principal] = BoundedCache(limit=cache_max)
 
-    @property
-    def cached_count(self) -> int:
-        """The number of cached tokens."""
-        return len(self._cache)
-
     def is_key_trusted(self, kid: str, issuer: str = "", permissions: str = "") -> bool:
         """Return whether the token signing key with this key id is still trusted.
 

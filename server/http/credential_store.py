@@ -165,9 +165,8 @@ class CredentialStore:
                 if path == self._principals_file:
                     self._apply_principals(await asyncio.to_thread(load_principals, path))
                 if path == self._issuers_file:
-                    providers, authorities = await asyncio.to_thread(
-                        _load_issuers_and_authorities, path
-                    )
+                    providers = await asyncio.to_thread(load_issuers, path)
+                    authorities = await asyncio.to_thread(_load_client_authorities, providers)
                     self._apply_issuers(providers, authorities)
             except (OSError, ValueError) as error:
                 self._usable_gauge.labels(path.name).set(0)
@@ -214,13 +213,6 @@ def _load_jwks_file(path: Path) -> dict[str, IssuerKey]:
         return load_jwks(path.read_bytes())
     except ValueError as error:
         raise ValueError(f"{path}: {error}") from None
-
-
-def _load_issuers_and_authorities(
-    path: Path,
-) -> tuple[tuple[IdentityProviderConfig, ...], set[str]]:
-    entries = load_issuers(path)
-    return entries, _load_client_authorities(entries)
 
 
 def _load_client_authorities(entries: Iterable[IdentityProviderConfig]) -> set[str]:

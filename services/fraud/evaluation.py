@@ -3,26 +3,70 @@ only, and amount only.
 
 Officers can review about 0.5 % of all payments (`ALERT_FRACTION`). Precision is the share of these
 top-ranked payments that are fraudulent, and recall is the share of all fraud that they include.
-Each bank has its own alert budget (`services.fraud.evaluation_views`).
+Each bank has its own alert budget.
+
+The supervisor sees all payments, and a bank those to and from its own accounts. A bank ranks only
+its own customers' payments, because it can hold only those. Every payment is therefore ranked
+exactly once in both views, and their results are comparable.
 
 The rule baseline uses rules that are common in the industry (`BASELINE_RULES`). Every ranking
 breaks ties by the larger amount, and then pseudo-randomly.
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import nlargest
 from typing import Final
 from zlib import crc32
 
 from msgspec import Struct
 
-from tallystick.services.fraud.evaluation_views import View, supervisor_view
-from tallystick.services.fraud.features import Features
+from tallystick.services.fraud.features import Features, PaymentHistory
+from tallystick.services.fraud.payment_record import LabelledPayment
 from tallystick.services.fraud.training_examples import Example
 
 ALERT_FRACTION: Final = 0.005
 """The fraction of all payments that officers review."""
+
+
+BANKS: Final = 4
+
+View = Callable[[bytes], int]
+"""Maps an account to the number of the party that sees its payments."""
+
+
+def supervisor_view(_: bytes) -> int:
+    """Map every account to one viewer, as for a supervisor who sees all banks' payments."""
+    return 0
+
+
+def bank_view(account: bytes) -> int:
+    """Assign a synthetic account to a bank by hashing its id."""
+    return crc32(account) % BANKS
+
+
+VIEWS: Final[dict[str, View]] = {"supervisor": supervisor_view, "one bank of four": bank_view}
+
+
+def iter_visible_examples(
+    payments: Iterable[LabelledPayment], view: View, is_selected: Callable[[LabelledPayment], bool]
+) -> Iterator[Example]:
+    """Yield a labelled example for each selected payment. Its features use only the history that
+    the evaluating party (the supervisor or the payer's bank) can see.
+
+    Payments that `is_selected` does not select only add to the history.
+    """
+    histories: defaultdict[int, PaymentHistory] = defaultdict(PaymentHistory)
+    for sample in payments:
+        payment = sample.payment
+        payer_view = view(payment.payer)
+        payee_view = view(payment.payee)
+        if payment.went.is_new and is_selected(sample):
+            features = histories[payer_view].compute_features(payment)
+            yield Example(payment.time_ms, payment.payer, features, sample.pattern)
+        histories[payer_view].record_payment(payment)
+        if payee_view != payer_view:
+            histories[payee_view].record_payment(payment)
 
 
 class RankingMetrics(Struct, frozen=True):
@@ -89,19 +133,6 @@ def select_alerts(keys: Sequence[RankKey], banks: Iterable[int]) -> list[int]:
         alert_count = max(1, round(len(indexes) * ALERT_FRACTION))
         alert_indexes += nlargest(alert_count, indexes, key=keys.__getitem__)
     return alert_indexes
-
-
-def evaluate_ranking(
-    examples: Sequence[Example], rank: Rank, view: View = supervisor_view
-) -> RankingMetrics:
-    """Return the precision and recall of a ranking on these examples."""
-    alerts = select_alerts(
-        compute_rank_keys(examples, rank), (view(example.payer) for example in examples)
-    )
-    fraud = sum(example.is_fraud for example in examples)
-    return compute_ranking_metrics(
-        len(examples), fraud, len(alerts), sum(examples[index].is_fraud for index in alerts)
-    )
 
 
 BASELINE_RULES: Final[tuple[Callable[[Features], bool], ...]] = (

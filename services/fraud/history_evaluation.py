@@ -90,24 +90,16 @@ def evaluate_history(
     known_amounts = np.asarray(amounts)[has_label]
     unlabelled_count = len(raw_scores) - len(known_labels)
     fraud_count = int(np.count_nonzero(known_labels))
+    totals = len(raw_scores), unlabelled_count, counts_by_min_score
     if not fraud_count:
-        return HistoryEvaluation(
-            len(raw_scores),
-            unlabelled_count,
-            counts_by_min_score,
-            model=None,
-            amount=None,
-            patterns=(),
-        )
+        return HistoryEvaluation(*totals, model=None, amount=None, patterns=())
 
     alert_count = max(1, round(len(known_labels) * alert_share))
     model_order = np.lexsort((known_amounts, np.asarray(raw_scores)[has_label]))
     model_alerts = known_labels[model_order[-alert_count:]]
     amount_alerts = known_labels[np.argsort(known_amounts, kind="stable")[-alert_count:]]
     return HistoryEvaluation(
-        len(raw_scores),
-        unlabelled_count,
-        counts_by_min_score,
+        *totals,
         model=compute_ranking_metrics(
             len(known_labels), fraud_count, alert_count, int(np.count_nonzero(model_alerts))
         ),

@@ -18,22 +18,21 @@ from typing import Final
 from msgspec import Struct
 
 from tallystick.services.fraud.evaluation import (
+    VIEWS,
     Rank,
     RankingMetrics,
     RankKey,
+    View,
     compute_rank_keys,
     compute_ranking_metrics,
+    iter_visible_examples,
     select_alerts,
 )
-from tallystick.services.fraud.evaluation_views import VIEWS, View, iter_visible_examples
 from tallystick.services.fraud.payment_record import LabelledPayment
-from tallystick.services.fraud.synthetic.fraud_patterns import (
-    HELD_OUT_PATTERNS,
-    TRAINING_PATTERNS,
-    Pattern,
-)
+from tallystick.services.fraud.synthetic.fraud_patterns import HELD_OUT_PATTERNS, TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.held_out_patterns import BLIND_PATTERNS
 from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation
+from tallystick.services.fraud.synthetic.population import Pattern
 from tallystick.services.fraud.training_examples import Example
 
 MODEL: Final = "the model"

@@ -282,22 +282,22 @@ def test_cached_token_is_evicted_on_expiry() -> None:
     verifier = make_verifier(clock=clock)
     token = valid_token()
     verifier.authenticate(token)
-    assert verifier.cached_count == 1
+    assert len(verifier._cache) == 1
     clock.ms = EXPIRES_S * 1000 - 1
     verifier.authenticate(token)
     clock.ms = EXPIRES_S * 1000
     with pytest.raises(Refused, match="expired"):
         verifier.authenticate(token)
-    assert verifier.cached_count == 0
+    assert len(verifier._cache) == 0
 
 
 def test_token_cache_is_limited() -> None:
     verifier = make_verifier(cache_max=4)
     for number in range(4):
         verifier.authenticate(ISSUER.token("read:all", sub=f"s{number}"))
-    assert verifier.cached_count == 4
+    assert len(verifier._cache) == 4
     verifier.authenticate(ISSUER.token("read:all", sub="one more"))
-    assert verifier.cached_count == 4
+    assert len(verifier._cache) == 4
 
 
 def test_refused_token_is_not_cached() -> None:
@@ -305,4 +305,4 @@ def test_refused_token_is_not_cached() -> None:
     for make_token, _ in BAD_TOKENS.values():
         with pytest.raises(Refused):
             verifier.authenticate(make_token())
-    assert verifier.cached_count == 0
+    assert len(verifier._cache) == 0

@@ -7,7 +7,6 @@ digest is not a signature: anyone with write access can produce a manifest. They
 quorum certificate, which `restore` checks last.
 """
 
-import re
 from pathlib import Path
 from typing import Annotated, Final, Literal
 
@@ -25,7 +24,6 @@ MANIFEST_BYTES_MAX: Final = 64 * 1024 * 1024
 """Manifest size limit, enough for a 1 TB backup at 200 bytes per 4 MiB segment."""
 
 _DIGEST = Tag(b"tallystick/backup")
-_NAME = re.compile(r"genesis\.json|rows-[0-9]{6}\.seg")
 CERTIFICATE: Codec[Certificate] = Codec(Certificate, bytes_max=16 * 1024)
 
 Hex32 = Annotated[str, Meta(pattern="^[0-9a-f]{64}$")]
@@ -122,7 +120,7 @@ def decode_certificate(manifest: Manifest) -> Certificate | None:
 def _check_files(path: Path, manifest: Manifest) -> None:
     names = [file.name for file in manifest.files]
     segments = [f"rows-{number:06}.seg" for number in range(len(names) - 1)]
-    if names != [GENESIS, *segments] or not all(_NAME.fullmatch(name) for name in names):
+    if names != [GENESIS, *segments]:
         raise OperationalError(f"{path} has an invalid list of backup files")
     if sum(file.rows for file in manifest.files) != manifest.rows:
         raise OperationalError(f"{path}: the row counts of the files do not add up to the total")

@@ -10,6 +10,7 @@ restored database, which is the case once it has ever signed.
 """
 
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
@@ -29,7 +30,7 @@ from tallystick.node.maintenance.backup.manifest import (
     read_manifest,
 )
 from tallystick.node.maintenance.backup_segments import Row, decode_segment
-from tallystick.node.maintenance.data_folder import DataFolder
+from tallystick.node.maintenance.data_folder import DataFolder, read_file
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.segment_files import FILE_BYTES_MAX, decrypt_segment
 from tallystick.node.maintenance.store_factory import Keys
@@ -80,9 +81,11 @@ def restore_backup(
         manifest = read_manifest(backup)
         if staging.is_ready:  # an earlier call verified it and was interrupted during the swap
             staging.swap_ledger()
-            return _verify_swapped_ledger(
-                data_folder, manifest, genesis, depth, progress, check_vote
-            )
+            with closing(data_folder.ledger()) as ledger:
+                report = verify_restored_ledger(
+                    ledger, manifest, genesis, depth, progress, check_vote
+                )
+            return RestoreResult(manifest, report)
         store = staging.open(from_scratch=True)
         try:
             copy_backup_rows(store, backup, manifest, genesis, progress, (*opens, *keys))
@@ -95,22 +98,6 @@ def restore_backup(
         staging.mark_ready()
         staging.swap_ledger()
         return RestoreResult(manifest, report)
-
-
-def _verify_swapped_ledger(
-    folder: DataFolder,
-    manifest: Manifest,
-    genesis: Genesis,
-    depth: Depth,
-    progress: Progress,
-    check_vote: Verify,
-) -> RestoreResult:
-    store = folder.ledger()
-    try:
-        report = verify_restored_ledger(store, manifest, genesis, depth, progress, check_vote)
-        return RestoreResult(manifest, report)
-    finally:
-        store.close()
 
 
 def copy_backup_rows(
@@ -177,11 +164,7 @@ def read_backup_file(backup: Path, entry: BackupFile) -> bytes:
             f"{path}: the size in the manifest, {entry.bytes} bytes, exceeds the limit for a "
             "backup file"
         )
-    try:
-        with path.open("rb") as file:
-            data = file.read(entry.bytes + 1)
-    except OSError as error:
-        raise OperationalError(f"{path}: {error.strerror}") from None
+    data = read_file(path, entry.bytes)
     if len(data) != entry.bytes:
         size_text = "longer" if len(data) > entry.bytes else f"{len(data)} bytes long"
         raise OperationalError(f"{path} is {size_text}, but the manifest says {entry.bytes} bytes")

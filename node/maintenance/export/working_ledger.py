@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -53,12 +53,11 @@ WRITE_BUFFER_BYTES: Final = 4 * 1024 * 1024
 @contextmanager
 def temporary_store(parent: Path | None) -> Iterator[WritableStore]:
     """Yield an empty, encrypted database in `parent`, or in the machine's temporary directory."""
-    with TemporaryDirectory(prefix="tallystick-export-", dir=parent) as folder:
-        store = create_scratch_store(Path(folder), WRITE_BUFFER_BYTES)
-        try:
-            yield store
-        finally:
-            store.close()
+    with (
+        TemporaryDirectory(prefix="tallystick-export-", dir=parent) as folder,
+        closing(create_scratch_store(Path(folder), WRITE_BUFFER_BYTES)) as store,
+    ):
+        yield store
 
 
 def build_bank_names(genesis: Genesis, banks_record: bytes | None) -> dict[int, str]:

@@ -7,6 +7,7 @@ according to its double-sign guard, is refused, because it would have no record 
 `snapshot_download` downloads the snapshot and `snapshot_import` verifies it.
 """
 
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,8 +18,8 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.keys import verify_vote
 from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.data_folder import DataFolder
-from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher, SnapshotSources
-from tallystick.node.maintenance.ports import Folder, WritableStore
+from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher
+from tallystick.node.maintenance.ports import Folder, SnapshotSources
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
 from tallystick.node.maintenance.prune.block_completion import (
     LocalBlocks,
@@ -27,7 +28,7 @@ from tallystick.node.maintenance.prune.block_completion import (
 )
 from tallystick.node.maintenance.store_factory import Keys
 from tallystick.node.maintenance.verify.checked_reads import CorruptRowError
-from tallystick.node.maintenance.verify.findings import Depth, Progress, Report, ignore_progress
+from tallystick.node.maintenance.verify.findings import Depth, Progress, ignore_progress
 from tallystick.node.maintenance.verify.procedure import verify
 
 
@@ -100,13 +101,11 @@ async def join_in_folder(
     if staging.is_ready:
         staging.swap_ledger()
         return None
-    target = staging.open()
-    fetcher = SnapshotFetcher(genesis, target, sources, progress, check_vote)
-    try:
-        height = await _download_snapshot(fetcher, staging, archive, complete_since_ms)
-        report = _verify_download(target, genesis, progress, check_vote) if height else None
-    finally:
-        target.close()
+    report = None
+    with closing(staging.open()) as target:
+        fetcher = SnapshotFetcher(genesis, target, sources, progress, check_vote)
+        if await _download_snapshot(fetcher, staging, archive, complete_since_ms):
+            report = verify(target, genesis, Depth.MERKLE, progress, check_vote=check_vote)
     if report is None:
         staging.delete()
         return None
@@ -148,9 +147,3 @@ async def _download_snapshot(
             f"previously downloaded data is damaged ({error}) and has been discarded: run the "
             "command again"
         ) from None
-
-
-def _verify_download(
-    target: WritableStore, genesis: Genesis, progress: Progress, check_vote: Verify
-) -> Report:
-    return verify(target, genesis, Depth.MERKLE, progress, check_vote=check_vote)

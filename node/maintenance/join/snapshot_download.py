@@ -10,7 +10,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Protocol
 
 import structlog
 
@@ -38,7 +37,7 @@ from tallystick.node.core.messages import (
     StateRequest,
 )
 from tallystick.node.maintenance.join.snapshot_import import BoundaryTooRecent, SnapshotBuilder
-from tallystick.node.maintenance.ports import WritableStore
+from tallystick.node.maintenance.ports import SnapshotSources, WritableStore
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.maintenance.verify.checked_reads import CorruptRowError
 from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
@@ -99,18 +98,6 @@ class _NextBlockPruned(CorruptRowError):
 
 def _read_loop_clock_s() -> float:
     return asyncio.get_running_loop().time()
-
-
-class SnapshotSources(Protocol):
-    """The validators from which a snapshot can be requested."""
-
-    async def list_validators(self) -> list[NodeId]:
-        """Return the sorted ids of the connected validators, or none if none connects in time."""
-        ...
-
-    async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None:
-        """Send a request to `peer` and return its response, or None on timeout."""
-        ...
 
 
 @dataclass(slots=True)

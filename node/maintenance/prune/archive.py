@@ -24,7 +24,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.pruning_boundary import HORIZON, PruningBoundary, advance_boundary
 from tallystick.node.maintenance.backup_segments import SEGMENT, Row
-from tallystick.node.maintenance.data_folder import write_file
+from tallystick.node.maintenance.data_folder import read_file, write_file
 from tallystick.node.maintenance.segment_files import (
     FILE_BYTES_MAX,
     decrypt_segment,
@@ -72,7 +72,7 @@ class Archive:
         while path.exists():
             # Skip a file that is damaged or encrypted with another key.
             with suppress(OperationalError):
-                if decrypt_segment(path, _read_file(path), keys) == segment:
+                if decrypt_segment(path, read_file(path, FILE_BYTES_MAX), keys) == segment:
                     return
             copy_number += 1
             path = self.folder / f"{name}-{copy_number}.seg"
@@ -108,8 +108,9 @@ class Archive:
         """Return the rows of an archive file. Raises `OperationalError` if the file was modified or
         truncated, or its key is unavailable.
         """
+        data = read_file(file.path, FILE_BYTES_MAX)
         try:
-            return SEGMENT.decode(decrypt_segment(file.path, _read_file(file.path), self._keys))
+            return SEGMENT.decode(decrypt_segment(file.path, data, self._keys))
         except Refused as error:
             raise OperationalError(f"cannot decode {file.path}: {error.detail}") from None
 
@@ -188,11 +189,3 @@ class ArchivedBlocks:
         if len(self._cache) > CACHED_FILES_MAX:
             del self._cache[next(iter(self._cache))]
         return rows
-
-
-def _read_file(path: Path) -> bytes:
-    try:
-        with path.open("rb") as file:
-            return file.read(FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise OperationalError(f"{path}: {error.strerror}") from None

@@ -9,7 +9,7 @@ the height from which the ledger has full blocks. Outlines come from `snapshot_d
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 from msgspec.structs import replace
@@ -19,7 +19,7 @@ from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire import bounds
 from tallystick.network.wire.blocks import NO_CHANGE
 from tallystick.network.wire.errors import OperationalError, Refused
-from tallystick.network.wire.ids import Height, NodeId
+from tallystick.network.wire.ids import Height
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_record import (
@@ -35,11 +35,11 @@ from tallystick.node.core.ledger.pruning_boundary import (
     first_complete_height,
     first_stored_height,
 )
-from tallystick.node.core.messages import Blocks, BlocksRequest, CatchUpMessage, Outlines
+from tallystick.node.core.messages import Blocks, BlocksRequest, Outlines
 from tallystick.node.core.ports import Pairs, Store
 from tallystick.node.core.sync.block_outlines import build_outline, has_all_transactions
 from tallystick.node.maintenance.backup_segments import SEGMENT_BYTES
-from tallystick.node.maintenance.ports import WritableStore
+from tallystick.node.maintenance.ports import SnapshotSources, WritableStore
 from tallystick.node.maintenance.prune.archive import ArchivedBlocks
 from tallystick.node.maintenance.verify.checked_reads import (
     CorruptRowError,
@@ -54,7 +54,6 @@ STEP_BLOCKS: Final = 64
 ATTEMPTS_PER_VALIDATOR: Final = 2
 """A validator that was rate limiting should have capacity again by the second attempt."""
 
-_encode = msgspec.msgpack.Encoder().encode
 
 RecordFinder = Callable[[int], Iterable[BlockRecord]]
 """Returns a source's records for a height, unverified and possibly without transactions."""
@@ -178,7 +177,7 @@ def fill_missing_transactions(
             incomplete_heights.append(height)
         if filled_record is record:
             continue
-        value = _encode(filled_record)
+        value = msgspec.msgpack.encode(filled_record)
         batch[schema.height_key(schema.BLOCK, height)] = value
         batch_bytes += len(value)
         if batch_bytes >= SEGMENT_BYTES:
@@ -229,22 +228,9 @@ def _matches_tx_root(bodies: Sequence[bytes], outline: BlockRecord) -> bool:
     return merkle_root([body_id(raw) for raw in bodies]) == outline.header.tx_root
 
 
-def _build_full_block_row(outline: BlockRecord, bodies: tuple[bytes, ...]) -> tuple[bytes, bytes]:
-    key = schema.height_key(schema.BLOCK, outline.header.height)
-    return key, _encode(replace(outline, bodies=bodies))
-
-
-class BlockSources(Protocol):
-    """The subset of `snapshot_download.SnapshotSources` that this module uses."""
-
-    async def list_validators(self) -> list[NodeId]: ...
-
-    async def ask(self, peer: NodeId, request: CatchUpMessage) -> CatchUpMessage | None: ...
-
-
 async def fill_from_validators(
     store: WritableStore,
-    sources: BlockSources,
+    sources: SnapshotSources,
     progress: Progress = ignore_progress,
     since_ms: int = 0,
 ) -> list[int]:
@@ -286,7 +272,7 @@ async def fill_from_validators(
 
 async def _fill_range(
     store: WritableStore,
-    sources: BlockSources,
+    sources: SnapshotSources,
     start_height: int,
     last_height: int,
     completed_heights: list[int],
@@ -306,7 +292,7 @@ async def _fill_range(
 
 
 async def _fill_from_any_validator(
-    store: WritableStore, sources: BlockSources, start_height: int, last_height: int
+    store: WritableStore, sources: SnapshotSources, start_height: int, last_height: int
 ) -> list[int]:
     """Download the missing transactions for consecutive blocks from the first validator that
     supplies them. Return the heights of these blocks, or an empty list if no validator has them.
@@ -330,8 +316,8 @@ async def _fill_from_any_validator(
             if not has_all_transactions(outline):
                 if not _matches_tx_root(block.bodies, outline):
                     break
-                key, value = _build_full_block_row(outline, block.bodies)
-                pairs[key] = value
+                record = replace(outline, bodies=block.bodies)
+                pairs[schema.height_key(schema.BLOCK, height)] = msgspec.msgpack.encode(record)
             heights.append(height)
         if heights:
             if pairs:

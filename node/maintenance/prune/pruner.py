@@ -65,7 +65,6 @@ one segment.
 """
 
 _PAYMENT_KIND: Final = NUMBER_BY_KIND[Payment]
-_encode = msgspec.msgpack.Encoder().encode
 _decode_outcome = OUTCOME.decode_trusted
 """Skips the check for canonical encoding, which was done when the block was certified."""
 
@@ -144,7 +143,7 @@ def find_prunable_range(
                 "`tallystick ledger repair`"
             )
         outcomes = [_decode_outcome(encoded) for encoded in record.outcomes]
-        value = _encode(record)
+        value = msgspec.msgpack.encode(record)
         rows.append((schema.height_key(schema.BLOCK, next_height), value))
         deletions.add_block(record, outcomes)
         times_ms.append(record.header.time_ms)

@@ -53,8 +53,6 @@ from tallystick.node.maintenance.verify.findings import Findings, Progress, igno
 from tallystick.node.maintenance.verify.validator_sets import Epochs
 from tallystick.node.storage.memory_store import MemoryStore
 
-_encode = msgspec.msgpack.Encoder().encode
-
 
 def restore_blocks(
     store: WritableStore,
@@ -66,8 +64,8 @@ def restore_blocks(
     """Copy archived blocks back into the ledger, going back as far as possible without a gap. Also
     fill in the transactions of blocks that were stored without them.
 
-    The result's `lacking` lists blocks that are still missing and files that are damaged, missing
-    or encrypted with another key. Raises `OperationalError` if the folder cannot be read.
+    The result lists blocks that are still missing, and files that are damaged, missing or encrypted
+    with another key. Raises `OperationalError` if the folder cannot be read.
     """
     old_first_height = first_stored_height(store)
     file_count = 0
@@ -161,11 +159,8 @@ def describe_missing_transactions(heights: Sequence[int], archive: Archive) -> I
 
 
 def describe_heights(first: int, last: int, description: str) -> str:
-    return (
-        f"block {first} is {description}"
-        if first == last
-        else f"blocks {first} to {last} are {description}"
-    )
+    subject = f"block {first} is" if first == last else f"blocks {first} to {last} are"
+    return f"{subject} {description}"
 
 
 def build_restore_rows(
@@ -232,7 +227,7 @@ def _build_block_rows(record: BlockRecord) -> Pairs:
     outline = build_outline(record)
     height = record.header.height
     rows = build_outline_rows(outline, check_outline(outline), record.certificate)
-    rows[schema.height_key(schema.BLOCK, height)] = _encode(record)
+    rows[schema.height_key(schema.BLOCK, height)] = msgspec.msgpack.encode(record)
     rows[schema.height_key(schema.LINK, height)] = compute_link(record.header, record.result)
     return rows
 

@@ -27,8 +27,6 @@ from tallystick.node.maintenance.verify.checked_reads import (
     read_boundary,
 )
 
-_encode = msgspec.msgpack.Encoder().encode
-
 
 def archive_intact_blocks(source: Store, archive: Archive, heights: range) -> set[int]:
     """Copy the intact blocks in a height range from a damaged ledger to the archive, and return the
@@ -38,9 +36,8 @@ def archive_intact_blocks(source: Store, archive: Archive, heights: range) -> se
     skipped.
     """
     archived_heights: set[int] = set()
-    with suppress(
-        CorruptRowError, InvariantError
-    ):  # later blocks cannot be chained without their hashes
+    # Later blocks cannot be chained without their hashes.
+    with suppress(CorruptRowError, InvariantError):
         for first_height, last_height, rows in _iter_segments(source, heights):
             archive.write_segment(first_height, last_height, rows)
             archived_heights.update(range(first_height, last_height + 1))
@@ -57,7 +54,7 @@ def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, li
     last_record: BlockRecord | None = None  # None while the current file is empty
     is_contiguous = True
     for height in heights:
-        record = _read_full_block(source, height)
+        record = read_full_block(source, height)
         if last_record is not None and (record is None or size >= SEGMENT_BYTES):
             yield first_height, height - 1, rows
             boundary = advance_boundary(
@@ -79,7 +76,7 @@ def _iter_segments(source: Store, heights: range) -> Iterator[tuple[int, int, li
             rows = _build_boundary_rows(boundary)
             first_height = height + 1
         else:
-            row = _encode(record)
+            row = msgspec.msgpack.encode(record)
             rows.append((schema.height_key(schema.BLOCK, height), row))
             size += len(row)
             last_record = record
@@ -98,7 +95,8 @@ def _require_block_hash(source: Store, height: int) -> bytes:
     return link
 
 
-def _read_full_block(source: Store, height: int) -> BlockRecord | None:
+def read_full_block(source: Store, height: int) -> BlockRecord | None:
+    """Return a block, or None if it is damaged or lacks its transactions."""
     try:
         record = read_block(source, height)
     except CorruptRowError:

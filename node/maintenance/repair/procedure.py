@@ -7,8 +7,8 @@ interrupted repair resumes when run again. The double-sign guard file and the vo
 opened for writing, and the damaged ledger is kept under another name.
 """
 
-from contextlib import suppress
-from dataclasses import dataclass
+from contextlib import closing
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from tallystick.consensus.raft.state import RECORD as RAFT_RECORD
@@ -24,8 +24,8 @@ from tallystick.node.core.ports import Store
 from tallystick.node.core.sync.block_outlines import has_all_transactions
 from tallystick.node.maintenance.atomic_swap import StagingFolder
 from tallystick.node.maintenance.data_folder import DataFolder
-from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher, SnapshotSources
-from tallystick.node.maintenance.ports import Folder, WritableStore
+from tallystick.node.maintenance.join.snapshot_download import SnapshotFetcher
+from tallystick.node.maintenance.ports import Folder, SnapshotSources, WritableStore
 from tallystick.node.maintenance.prune.archive import Archive, ArchivedBlocks
 from tallystick.node.maintenance.prune.block_completion import (
     LocalBlocks,
@@ -33,7 +33,7 @@ from tallystick.node.maintenance.prune.block_completion import (
     fill_missing_transactions,
 )
 from tallystick.node.maintenance.prune.unarchive import restore_expiry_windows
-from tallystick.node.maintenance.repair.block_salvage import archive_intact_blocks
+from tallystick.node.maintenance.repair.block_salvage import archive_intact_blocks, read_full_block
 from tallystick.node.maintenance.repair.rebuild import FetchPeerBlocks, LedgerRebuilder
 from tallystick.node.maintenance.repair.safety_state import (
     Commitments,
@@ -87,12 +87,12 @@ class RepairResult:
     height: int
     link: bytes
     state_root: bytes
-    rebuilt: bool
-    fetched_heights: tuple[int, ...]
+    rebuilt: bool = False
+    fetched_heights: tuple[int, ...] = ()
     """Heights of the blocks that came from peers."""
-    old_ledger_folder: Path | None
+    old_ledger_folder: Path | None = None
     """The folder of the damaged ledger; None if it was not replaced."""
-    lost_batches: tuple[str, ...]
+    lost_batches: tuple[str, ...] = ()
     outline_heights: tuple[int, ...] = ()
     """Heights of blocks stored as outlines because their transactions are unavailable both locally
     and from validators.
@@ -151,7 +151,7 @@ async def repair_locked_folder(
     """Run `repair` in a folder that the caller has already locked."""
     staging = StagingFolder(folder, "repair")
     if staging.is_ready:
-        return _verify_resumed_repair(folder, node, staging.swap_ledger(), check_vote)
+        return _finish_interrupted_repair(folder, staging, node.genesis, check_vote)
     source = _open_damaged_ledger(folder, node)
     try:
         findings: tuple[Finding, ...] = ()
@@ -163,7 +163,8 @@ async def repair_locked_folder(
             findings = report.findings
             if not (findings or rebuild):
                 staging.delete()
-                return _build_intact_ledger_result(report, _find_outline_heights(source))
+                outline_heights = _find_outline_heights(source)
+                return replace(_summarize_report(report), outline_heights=outline_heights)
             min_height = find_highest_height(source, report.height)
             if node.is_validator and node.genesis.engine == "raft":
                 min_height = max(min_height, _read_raft_final_height(source))
@@ -179,8 +180,7 @@ async def repair_locked_folder(
             fetched_heights = await _initialize_from_snapshot(
                 staging, local_blocks, node, sources, progress, check_vote
             )
-        target = staging.open()
-        try:
+        with closing(staging.open()) as target:
             rebuilder = LedgerRebuilder(
                 node.genesis, source, target, fetch_blocks, check_vote, local_blocks
             )
@@ -189,8 +189,6 @@ async def repair_locked_folder(
             _verify_rebuilt_ledger(target, node, progress, check_vote)
             outline_heights = _find_outline_heights(target)
             unarchived_heights = _salvage_old_blocks(source, target, node.archive)
-        finally:
-            target.close()
     finally:
         if source is not None:
             source.close()
@@ -210,18 +208,8 @@ async def repair_locked_folder(
     )
 
 
-def _build_intact_ledger_result(report: Report, outline_heights: tuple[int, ...]) -> RepairResult:
-    return RepairResult(
-        findings=(),
-        height=report.height,
-        link=report.link,
-        state_root=report.state_root,
-        rebuilt=False,
-        fetched_heights=(),
-        old_ledger_folder=None,
-        lost_batches=(),
-        outline_heights=outline_heights,
-    )
+def _summarize_report(report: Report) -> RepairResult:
+    return RepairResult(report.findings, report.height, report.link, report.state_root)
 
 
 def _check_lost_batches(commitments: Commitments, discard_pending: bool) -> None:
@@ -241,13 +229,11 @@ def _open_damaged_ledger(folder: Folder, node: RepairTarget) -> WritableStore | 
     """
     try:
         return folder.ledger()
-    except KeyringDamaged:
-        if not node.is_validator or node.guard_record is None:
-            return None
-        raise  # its message already says what to do
     except OperationalError as error:
         if not node.is_validator or node.guard_record is None:
             return None
+        if isinstance(error, KeyringDamaged):
+            raise  # its message already says what to do
         raise VoteRecordLost(str(error).removesuffix(REPAIR_HINT)) from None
 
 
@@ -326,18 +312,12 @@ def _salvage_old_blocks(
     """
     if source is None:
         return ()
-    unarchived_heights: list[int] = []
     heights = range(find_lowest_height(source), first_stored_height(target))
     archived_heights: set[int] = set()
     if archive is not None and heights:
         archived_heights = archive_intact_blocks(source, archive, heights)
-    for height in heights:
-        if height in archived_heights:
-            continue
-        with suppress(CorruptRowError):
-            if has_all_transactions(read_block(source, height)):
-                unarchived_heights.append(height)
-    return tuple(unarchived_heights)
+    remaining = (height for height in heights if height not in archived_heights)
+    return tuple(height for height in remaining if read_full_block(source, height) is not None)
 
 
 def _read_raft_final_height(source: Store) -> int:
@@ -393,24 +373,10 @@ def _verify_rebuilt_ledger(
         )
 
 
-def _verify_resumed_repair(
-    folder: Folder, node: RepairTarget, old_ledger_path: Path | None, check_vote: Verify
+def _finish_interrupted_repair(
+    folder: Folder, staging: StagingFolder, genesis: Genesis, check_vote: Verify
 ) -> RepairResult:
-    """Verify the new ledger after finishing an interrupted repair, and return the repair's
-    result.
-    """
-    store = folder.ledger()
-    try:
-        report = verify(store, node.genesis, Depth.MERKLE, check_vote=check_vote)
-    finally:
-        store.close()
-    return RepairResult(
-        findings=report.findings,
-        height=report.height,
-        link=report.link,
-        state_root=report.state_root,
-        rebuilt=True,
-        fetched_heights=(),
-        old_ledger_folder=old_ledger_path,
-        lost_batches=(),
-    )
+    old_ledger_path = staging.swap_ledger()
+    with closing(folder.ledger()) as store:
+        report = verify(store, genesis, Depth.MERKLE, check_vote=check_vote)
+    return replace(_summarize_report(report), rebuilt=True, old_ledger_folder=old_ledger_path)

@@ -51,7 +51,7 @@ def recover_commitments(
     """Read the node's votes and the payments that it stores for other nodes from a damaged
     database, so that a repair preserves them.
 
-    `height` is the last final height; only blocks above it are kept. `read_guard_record` comes from
+    `height` is the last final height; only blocks above it are kept. `guard_record` comes from
     the double-sign guard file, and is None if the key never signed. Raises `VoteRecordLost` if a
     row is damaged or the guard is ahead of the database.
     """

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
+from itertools import chain
 from pathlib import Path
 
 from tallystick.network.wire.errors import OperationalError, require_present
@@ -121,11 +122,7 @@ class ParallelReplay:
         finally:
             pool.close()
         segments = tuple(self._iter_statuses(plan))
-        problems = [
-            state_problem
-            for state_problems in self._wrong_states.values()
-            for state_problem in state_problems
-        ]
+        problems = list(chain.from_iterable(self._wrong_states.values()))
         problems += [position.problem for _, _, position in segments if position.problem]
         problems.sort(key=lambda problem: problem.height)
         written_paths = {path for segment in plan for path in self._results[segment].snapshot_paths}

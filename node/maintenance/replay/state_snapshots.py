@@ -28,7 +28,7 @@ from tallystick.node.core.ledger.block_record import BlockRecord
 from tallystick.node.core.ledger.pruning_boundary import PruningBoundary, load_history
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.backup_segments import SEGMENT, SEGMENT_BYTES, Row
-from tallystick.node.maintenance.data_folder import write_file
+from tallystick.node.maintenance.data_folder import read_file, write_file
 from tallystick.node.maintenance.segment_files import (
     FILE_BYTES_MAX,
     decrypt_segment,
@@ -101,13 +101,13 @@ class LiveRowFilter:
         return True
 
 
-def batch_rows(rows: Iterable[Row], size_bytes: int = SEGMENT_BYTES // 4) -> Iterator[list[Row]]:
-    """Group rows into lists of about `size_bytes`."""
+def batch_rows(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    """Group rows into lists of about a quarter of a segment."""
     batch, size = [], 0
     for row in rows:
         batch.append(row)
         size += len(row[0]) + len(row[1]) + 10
-        if size >= size_bytes:
+        if size >= SEGMENT_BYTES // 4:
             yield batch
             batch, size = [], 0
     if batch:
@@ -200,15 +200,12 @@ class Snapshot:
 
     def _read_file(self, name: str, decode: Callable[[bytes], T]) -> T:
         path = self.path / name
+        data = read_file(path, FILE_BYTES_MAX)
+        digest = sha256(data).digest()
+        if self._hashes.setdefault(name, digest) != digest:
+            raise OperationalError(f"{path} changed during the replay")
         try:
-            with path.open("rb") as file:
-                data = file.read(FILE_BYTES_MAX + 1)
-            digest = sha256(data).digest()
-            if self._hashes.setdefault(name, digest) != digest:
-                raise OperationalError(f"{path} changed during the replay")
             return decode(decrypt_segment(path, data, self.keys))
-        except OSError as error:
-            raise OperationalError(f"{path}: {error.strerror}") from None
         except Refused as refusal:
             raise OperationalError(f"cannot decode {path}: {refusal.detail}") from None
 

@@ -159,7 +159,9 @@ class ChainVerifier:
         self._verify_certificates(height, block_hash, record)
         if self.merkle:
             self._verify_contents(height, record)
-        self._verify_epoch_end(height, record)
+        if record.result.next_epoch != NO_CHANGE:
+            self.epoch += 1
+            self._verify_validator_set(self.epoch, record)
         self.state_root = record.result.state_root
         self._time_ms = record.header.time_ms
         self._advance(block_hash)
@@ -230,12 +232,6 @@ class ChainVerifier:
         except Refused as error:
             return f"its certificate is invalid: {error.detail}"
         return None
-
-    def _verify_epoch_end(self, height: int, record: BlockRecord) -> None:
-        """If the block ends its epoch, check the stored validator set of the next epoch."""
-        if record.result.next_epoch != NO_CHANGE:
-            self.epoch += 1
-            self._verify_validator_set(self.epoch, record)
 
     def _verify_validator_set(self, epoch: int, closing_block: BlockRecord | None) -> None:
         """Verify an epoch's stored validator set against the last block of the previous epoch.

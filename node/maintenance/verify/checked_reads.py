@@ -16,8 +16,6 @@ from tallystick.node.core.ledger.block_record import BLOCK_RECORD, BlockRecord
 from tallystick.node.core.ledger.pruning_boundary import PruningBoundary, load_boundary
 from tallystick.node.core.ports import Store
 
-_encode = msgspec.msgpack.Encoder().encode
-
 RowError = str | None
 """A description of what is wrong with a row, or None if it is valid."""
 
@@ -38,7 +36,7 @@ def decode_block_record(value: bytes) -> BlockRecord:
         record = BLOCK_RECORD.decode(value)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise CorruptRowError(f"cannot be decoded: {error}") from None
-    if _encode(record) != value:
+    if msgspec.msgpack.encode(record) != value:
         raise CorruptRowError("is not canonically encoded")
     return record
 

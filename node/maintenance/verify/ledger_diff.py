@@ -10,6 +10,7 @@ side is correct.
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain, islice
 from typing import Protocol
 
 from msgspec import Struct
@@ -133,9 +134,7 @@ class StoredLedger:
         )
 
     def outcomes(self, bodies: tuple[bytes, ...]) -> tuple[bytes, ...] | None:
-        """Return None. A local ledger's blocks already include their transactions' outcomes, so no
-        separate lookup is needed.
-        """
+        """Return None, because stored blocks already include their outcomes."""
         return None
 
 
@@ -251,13 +250,8 @@ def _compare_stored_rows(
 def _find_differing_rows(
     store_a: Store, store_b: Store, tables: Sequence[bytes] = DERIVED_TABLES
 ) -> list[tuple[bytes, bytes | None, bytes | None]]:
-    rows: list[tuple[bytes, bytes | None, bytes | None]] = []
-    for table in tables:
-        for differing_row in iter_differing_rows(store_a, store_b, table):
-            rows.append(differing_row)
-            if len(rows) >= KEYS_MAX:
-                return sorted(rows, key=lambda row: row[0])
-    return sorted(rows, key=lambda row: row[0])
+    rows = chain.from_iterable(iter_differing_rows(store_a, store_b, table) for table in tables)
+    return sorted(islice(rows, KEYS_MAX), key=lambda row: row[0])
 
 
 def _diagnose_divergence(
@@ -292,11 +286,10 @@ def _diagnose_divergence(
     result_fields = tuple(_differing_fields(block_a.result, block_b.result))
     first_index = _first_differing_index(block_a.outcomes, block_b.outcomes)
     difference = Difference("result", height, "", result_fields, first_index, evidence=evidence)
-    local_layer = _reexecute_block(
-        ledger_a, ledger_b, height, block_a, block_b, genesis, progress, open_scratch
-    )
+    ledgers, blocks = (ledger_a, ledger_b), (block_a, block_b)
+    local_layer = _reexecute_block(ledgers, height, blocks, genesis, progress, open_scratch)
     if local_layer is not None:
-        _add_execution_result(difference, local_layer, ledger_a, ledger_b, block_a, block_b)
+        _add_execution_result(difference, local_layer, ledgers, blocks)
     both_at_height = ledger_a.height == ledger_b.height == height
     if (
         both_at_height
@@ -327,20 +320,18 @@ def _with_outcomes(
 
 
 def _reexecute_block(
-    ledger_a: ComparedLedger,
-    ledger_b: ComparedLedger,
+    ledgers: Sequence[ComparedLedger],
     height: int,
-    block_a: ComparedBlock,
-    block_b: ComparedBlock,
+    blocks: Sequence[ComparedBlock],
     genesis: Genesis,
     progress: Progress,
     open_scratch: Callable[[], WritableStore],
 ) -> Layer | None:
     """Re-execute the block with this release, or return None if no side has all earlier blocks."""
-    stores = (ledger_a.store, ledger_b.store)
+    stores = (ledger.store for ledger in ledgers)
     complete_stores = (store for store in stores if store and first_complete_height(store) == 1)
     source = next(complete_stores, None)
-    bodies = block_a.bodies if block_a.bodies is not None else block_b.bodies
+    bodies = next((block.bodies for block in blocks if block.bodies is not None), None)
     if source is None or bodies is None:
         return None
     scratch_store = open_scratch()
@@ -350,7 +341,7 @@ def _reexecute_block(
             return None
         results = map(BodyChecker(genesis).check, bodies)
         checked_bodies = [result for result in results if isinstance(result, CheckedBody)]
-        header = block_a.header
+        header = blocks[0].header
         return ledger.execute(ledger.link, header.time_ms, NodeId(header.proposer), checked_bodies)
     except (InvariantError, Refused):
         return None
@@ -361,29 +352,22 @@ def _reexecute_block(
 def _add_execution_result(
     difference: Difference,
     local_layer: Layer,
-    ledger_a: ComparedLedger,
-    ledger_b: ComparedLedger,
-    block_a: ComparedBlock,
-    block_b: ComparedBlock,
+    ledgers: Sequence[ComparedLedger],
+    blocks: Sequence[ComparedBlock],
 ) -> None:
     """Record which ledger agrees with the local execution, and which state keys differ."""
-    if local_layer.result == block_a.result:
+    if local_layer.result == blocks[0].result:
         difference.agreeing_side = "A"
-    elif local_layer.result == block_b.result:
+    elif local_layer.result == blocks[1].result:
         difference.agreeing_side = "B"
-    else:
-        difference.agreeing_side = ""
     if difference.transaction is None:
         local_outcomes = tuple(local_layer.changes.outcomes)
-        first_indexes = [
-            _first_differing_index(local_outcomes, block.outcomes) for block in (block_a, block_b)
-        ]
+        first_indexes = [_first_differing_index(local_outcomes, block.outcomes) for block in blocks]
         difference.transaction = min(
             (index for index in first_indexes if index is not None), default=None
         )
     for key in sorted(local_layer.rows):
-        value_a = _read_row_at_height(ledger_a, key, difference.height)
-        value_b = _read_row_at_height(ledger_b, key, difference.height)
+        value_a, value_b = (_read_row_at_height(side, key, difference.height) for side in ledgers)
         if value_a != value_b and None not in (value_a, value_b):
             difference.keys.append((key, value_a, value_b))
     difference.evidence["own"] = {

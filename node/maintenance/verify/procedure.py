@@ -6,6 +6,7 @@ ledger. Only the temporary ledger of depth 4 is written.
 """
 
 from collections.abc import Callable
+from contextlib import closing
 
 from tallystick.network.proofs.quorum_certificates import Verify
 from tallystick.network.wire.errors import OperationalError, Refused
@@ -83,20 +84,19 @@ def verify(
         progress("state", 0, 0)
         state_root = check_state(store, height, chain_verifier.state_root, findings)
         if chain_verifier.block_count == len(heights):
-            _check_row_count(schema.TAKEN, chain_verifier.used_id_count, counts.by_table, findings)
-            _check_row_count(
-                schema.REJECTED, chain_verifier.rejected_count, counts.by_table, findings
-            )
-            _check_row_count(schema.ENDED, chain_verifier.ended_count, counts.by_table, findings)
-        check_expiry_windows(store, counts.by_table[schema.CONSUMED], findings)
+            _check_index_sizes(chain_verifier, counts, findings)
+        check_expiry_windows(store, counts[schema.CONSUMED], findings)
     if depth >= Depth.EXECUTE:
-        _verify_by_reexecution(store, genesis, height, findings, progress, scratch)
+        with closing(scratch()) as scratch_store:
+            ledger = Replay(store, genesis, scratch_store, findings).run(height, progress)
+            if ledger.height == height:
+                compare_rows(store, scratch_store, findings)
     return Report(
         depth,
         height,
         block_hash,
         state_root,
-        counts.rows,
+        sum(counts.values()),
         chain_verifier.block_count,
         chain_verifier.transaction_count,
         tuple(findings.items),
@@ -135,30 +135,14 @@ def _find_first_full_height(store: Store, depth: Depth, height: int, findings: F
     return first_height
 
 
-def _check_row_count(
-    table: bytes, expected_count: int, row_counts: dict[bytes, int], findings: Findings
-) -> None:
-    """Report an error if a transaction index has more rows than there are transactions.
-
-    `ChainVerifier` has already checked that every transaction has a row.
-    """
-    surplus = row_counts[table] - expected_count
-    if surplus > 0:
-        findings.add(Depth.MERKLE, table, f"has {surplus} more rows than there are transactions")
-
-
-def _verify_by_reexecution(
-    store: Store,
-    genesis: Genesis,
-    height: int,
-    findings: Findings,
-    progress: Progress,
-    open_scratch: Callable[[], WritableStore],
-) -> None:
-    scratch_store = open_scratch()
-    try:
-        ledger = Replay(store, genesis, scratch_store, findings).run(height, progress)
-        if ledger.height == height:
-            compare_rows(store, scratch_store, findings)
-    finally:
-        scratch_store.close()
+def _check_index_sizes(chain: ChainVerifier, counts: dict[bytes, int], findings: Findings) -> None:
+    """Report each transaction index with surplus rows. `chain` has reported the missing ones."""
+    for table, expected_count in (
+        (schema.TAKEN, chain.used_id_count),
+        (schema.REJECTED, chain.rejected_count),
+        (schema.ENDED, chain.ended_count),
+    ):
+        if (surplus := counts[table] - expected_count) > 0:
+            findings.add(
+                Depth.MERKLE, table, f"has {surplus} more rows than there are transactions"
+            )

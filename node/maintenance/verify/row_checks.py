@@ -6,7 +6,6 @@ finding identifies the last readable row before it. `chain_checks` checks rows a
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
 
 import msgspec
 
@@ -81,7 +80,8 @@ from tallystick.node.maintenance.verify.findings import Depth, Findings, Progres
 _PROGRESS_ROWS = 20_000
 """Rows between progress reports, about 0.1 s of work."""
 
-_encode = msgspec.msgpack.Encoder().encode
+_RowCheck = Callable[[bytes, bytes, EngineName], RowError]
+_WRONG_LENGTH = "has the wrong length for its table"
 _BODIES = msgspec.msgpack.Decoder(list[bytes])
 _RECORD_CODECS = (
     (b"asset/", ASSET),
@@ -133,7 +133,12 @@ def _check_meta_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
 
 def _check_account_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     row = decode_row(value)
-    if len(key) != 21 or len(row.seed) != 16 or row.height < 0 or _encode(row) != value:
+    if (
+        len(key) != 21
+        or len(row.seed) != 16
+        or row.height < 0
+        or msgspec.msgpack.encode(row) != value
+    ):
         return "is not a well-formed account row"
     if Account.decode(row.value, row.seed).encode() != row.value:
         return "is not canonically encoded"
@@ -159,18 +164,16 @@ def _check_record_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     return None
 
 
-def _check_used_id_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
-    return None if (len(key), len(value)) == (53, 52) else "has the wrong length for its table"
-
-
-def _check_position_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
-    return None if (len(key), len(value)) == (33, 20) else "has the wrong length for its table"
+def _require_lengths(key_bytes: int, value_bytes: int) -> _RowCheck:
+    return lambda key, value, _: (
+        None if (len(key), len(value)) == (key_bytes, value_bytes) else _WRONG_LENGTH
+    )
 
 
 def _check_carried_payment_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     raw = PENDING_RECORD.decode(value).instruction
     if len(key) != 53:
-        return "has the wrong length for its table"
+        return _WRONG_LENGTH
     payment = decode(raw) if raw else None
     matches_key = payment is None or payment.account + payment.id == key[1:]
     return None if matches_key else "contains a payment of another account or id"
@@ -178,7 +181,7 @@ def _check_carried_payment_row(key: bytes, value: bytes, engine: EngineName) -> 
 
 def _check_window_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     has_valid_length = len(key) == 17 and value and len(value) % ENTRY_BYTES == 0
-    return None if has_valid_length else "has the wrong length for its table"
+    return None if has_valid_length else _WRONG_LENGTH
 
 
 def _check_block_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
@@ -188,19 +191,12 @@ def _check_block_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     return None if height == schema.height_from_key(key) else f"contains block {height} instead"
 
 
-def _check_block_hash_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
-    return None if (len(key), len(value)) == (9, 32) else "has the wrong length for its table"
-
-
 def _check_epoch_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
     if len(key) != 9:
         return "has a key that is not an epoch number"
     epoch = EPOCH_STEP.decode(value).members.epoch
-    return (
-        None
-        if epoch == schema.height_from_key(key)
-        else f"contains the validator set of epoch {epoch} instead"
-    )
+    is_valid = epoch == schema.height_from_key(key)
+    return None if is_valid else f"contains the validator set of epoch {epoch} instead"
 
 
 def _check_pending_block_row(key: bytes, value: bytes, engine: EngineName) -> RowError:
@@ -230,24 +226,21 @@ def _check_checkpoint_row(key: bytes, value: bytes, engine: EngineName) -> RowEr
     if len(key) != 9:
         return "has a key that is not a height"
     height = STORED_CHECKPOINT.decode(value).checkpoint.statement.height
-    return (
-        None
-        if height == schema.height_from_key(key)
-        else f"contains the checkpoint for height {height} instead"
-    )
+    is_valid = height == schema.height_from_key(key)
+    return None if is_valid else f"contains the checkpoint for height {height} instead"
 
 
-_CHECKS: dict[bytes, Callable[[bytes, bytes, EngineName], RowError]] = {
+_CHECKS: dict[bytes, _RowCheck] = {
     schema.FINAL[:1]: _check_meta_row,
     schema.ACCOUNT: _check_account_row,
     schema.RECORD: _check_record_row,
-    schema.TAKEN: _check_used_id_row,
-    schema.REJECTED: _check_position_row,
-    schema.ENDED: _check_position_row,
+    schema.TAKEN: _require_lengths(53, 52),
+    schema.REJECTED: _require_lengths(33, 20),
+    schema.ENDED: _require_lengths(33, 20),
     schema.CARRIED: _check_carried_payment_row,
     schema.CONSUMED: _check_window_row,
     schema.BLOCK: _check_block_row,
-    schema.LINK: _check_block_hash_row,
+    schema.LINK: _require_lengths(9, 32),
     schema.EPOCH: _check_epoch_row,
     schema.PENDING: _check_pending_block_row,
     schema.BATCH: _check_batch_row,
@@ -272,24 +265,15 @@ def find_row_error(key: bytes, value: bytes, engine: EngineName) -> RowError:
 # Whole tables
 
 
-@dataclass(slots=True)
-class RowCounts:
-    """The number of rows read at verification depth 1, in total and per table."""
-
-    rows: int = 0
-    by_table: dict[bytes, int] = field(default_factory=dict)
-    """Number of rows by table."""
-
-
 def check_rows(
     store: Store, engine: EngineName, heights: range, findings: Findings, progress: Progress
-) -> RowCounts:
-    """Validate every database row, check that no block or block hash is missing, and return the row
-    counts.
+) -> dict[bytes, int]:
+    """Validate every database row, check that no block or block hash is missing, and return the
+    number of rows in each table.
 
     `heights` is the expected range, from the first stored block to the last final one.
     """
-    counts = RowCounts()
+    counts: dict[bytes, int] = {}
     for table in sorted({*_CHECKS, *_iter_unknown_tables(store)}):
         last_key = table
         row_count = 0
@@ -301,7 +285,7 @@ def check_rows(
                 last_key = key
                 row_count += 1
                 if row_count % _PROGRESS_ROWS == 0:
-                    progress("records", counts.rows + row_count, 0)
+                    progress("records", sum(counts.values()) + row_count, 0)
         except OperationalError as error:
             findings.add(
                 Depth.RECORDS,
@@ -309,14 +293,14 @@ def check_rows(
                 f"cannot read the row after this one: {error}",
                 parse_height_from_key(last_key),
             )
-        counts.by_table[table] = row_count
-        counts.rows += row_count
+        counts[table] = row_count
     # There is one more hash than blocks, because the genesis hash is never pruned.
     expected_counts = {schema.BLOCK: len(heights), schema.LINK: len(heights) + 1}
     for table, expected_count in expected_counts.items():
-        if counts.by_table[table] != expected_count:
+        if counts[table] != expected_count:
             _check_heights_complete(store, table, heights, findings)
-    progress("records", counts.rows, counts.rows)
+    total = sum(counts.values())
+    progress("records", total, total)
     return counts
 
 
@@ -361,8 +345,5 @@ def _check_heights_complete(store: Store, table: bytes, heights: range, findings
 
 def parse_height_from_key(key: bytes) -> int | None:
     """Return the height in a block or block hash key, or None for other keys."""
-    return (
-        schema.height_from_key(key)
-        if key[:1] in (schema.BLOCK, schema.LINK) and len(key) == 9
-        else None
-    )
+    has_height = key[:1] in (schema.BLOCK, schema.LINK) and len(key) == 9
+    return schema.height_from_key(key) if has_height else None

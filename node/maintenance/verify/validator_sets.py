@@ -56,12 +56,9 @@ class Epochs:
         self.verify_certificate(certificate)
         self.add_validator_set(step.members, step.result.next_epoch)
 
-    def get_validator_set(self, epoch: Epoch) -> MemberSet | None:
-        return self._sets.get(epoch)
-
     def verify_certificate(self, certificate: Certificate) -> None:
         """Raise `Refused(BAD_CERTIFICATE)` unless a quorum of the epoch's validators signed."""
-        members = self.get_validator_set(certificate.epoch)
+        members = self._sets.get(certificate.epoch)
         if members is None:
             raise Refused(
                 RejectReason.BAD_CERTIFICATE,

@@ -137,8 +137,7 @@ class Backtest:
                 self.rules[hit.rule.name].flagged_by_active += 1
         if payment.is_fraud:
             flagged_count, total_count = self.patterns[payment.pattern]
-            if finding.draft_hits:
-                flagged_count += 1
+            flagged_count += bool(finding.draft_hits)
             self.patterns[payment.pattern] = [flagged_count, total_count + 1]
         if finding.draft_hits:
             self.examples.append(finding)
@@ -174,7 +173,7 @@ async def replay_ledger(backtest: Backtest, books: Books, settings: FeatureSetti
 def replay_history(backtest: Backtest, payments: Iterable[LabelledPayment], own_bank: int) -> None:
     """Add the payments of a history file.
 
-    `bank_view` is the number by which the file identifies the bank. An account without a bank
+    `own_bank` is the number by which the file identifies the bank. An account without a bank
     counts as the bank's own.
 
     Raises:

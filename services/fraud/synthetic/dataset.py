@@ -17,10 +17,11 @@ from tallystick.services.fraud.payment_record import (
     ObservedPayment,
     PaymentResult,
 )
-from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS, Pattern
+from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
     THRESHOLD_MINOR,
+    Pattern,
     PaymentAttempt,
     Population,
     generate_population,

@@ -9,24 +9,21 @@ generalizes. Training settings may be tuned on them, but never on the patterns i
 To add a pattern, list it in `TRAINING_PATTERNS` or `HELD_OUT_PATTERNS`.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from random import Random
 from typing import Final
 
 from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
 from tallystick.services.fraud.synthetic.population import (
     PERSON_LIMIT_MINOR,
+    Pattern,
     PaymentAttempt,
+    Payments,
     Population,
 )
 
-Pattern = Callable[[Random, Population, int], Iterator[PaymentAttempt]]
-"""A function of `(dice, town, begin_ms)` that yields the payments of one fraud case, in order."""
 
-
-def generate_mule_ring(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_mule_ring(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate a mule ring: victims pay a few mules, who forward almost all within the hour."""
     case_id = rng.getrandbits(48)
     boss = _pick_fraudster_account(rng, population, f"boss {case_id}")
@@ -46,9 +43,7 @@ def generate_mule_ring(
             yield PaymentAttempt(time_ms, mule, boss, part)
 
 
-def generate_account_takeover(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_account_takeover(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate an account takeover: an attacker with the customer's keys drains the account to new
     payees within minutes.
     """
@@ -63,9 +58,7 @@ def generate_account_takeover(
         time_ms += rng.randint(5_000, 4 * MINUTE_MS)
 
 
-def generate_structuring(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_structuring(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate structuring: a large sum goes to one payee in parts that stay within the limit."""
     person = rng.choice(population.people)
     time_ms = begin_ms
@@ -81,9 +74,7 @@ def generate_structuring(
         time_ms += rng.choice((3_000, 5 * MINUTE_MS, HOUR_MS))
 
 
-def generate_phone_scam(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_phone_scam(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate a phone scam: victims pay large sums to one account, which is emptied in between."""
     case_id = rng.getrandbits(48)
     scammer = _pick_fraudster_account(rng, population, f"caller {case_id}")
@@ -103,9 +94,7 @@ def generate_phone_scam(
             received_minor = 0
 
 
-def generate_dormant_account_case(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_dormant_account_case(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate a dormant-account case: an old, rarely used account receives large sums and
     immediately disperses them.
     """
@@ -124,9 +113,7 @@ def generate_dormant_account_case(
         time_ms += 2 * MINUTE_MS
 
 
-def generate_round_trip(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_round_trip(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate round-tripping: funds pass through a chain of accounts back to the first, shrinking
     slightly at each step.
     """

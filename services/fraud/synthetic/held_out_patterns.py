@@ -5,17 +5,19 @@ must not be tuned to a model's results. Their labels are model-labelled. Every p
 labelled as fraud, both the victim's and those that move the money on.
 """
 
-from collections.abc import Callable, Iterator
 from random import Random
 from typing import Final
 
 from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
-from tallystick.services.fraud.synthetic.population import PaymentAttempt, Population
+from tallystick.services.fraud.synthetic.population import (
+    Pattern,
+    PaymentAttempt,
+    Payments,
+    Population,
+)
 
 
-def generate_layered_mules(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_layered_mules(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate layering: victims pay mules, who keep a fee and forward the rest through further
     mules to a cash-out account.
     """
@@ -39,9 +41,7 @@ def generate_layered_mules(
         yield from _generate_cash_out(rng, time_ms, holder, exits, amount)
 
 
-def generate_safe_account_scam(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_safe_account_scam(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate a safe-account scam: a caller posing as the bank persuades a victim to move savings,
     in several payments, to accounts that are then emptied.
     """
@@ -62,9 +62,7 @@ def generate_safe_account_scam(
             time_ms = _add_random_delay(rng, time_ms, 2 * HOUR_MS, 8 * HOUR_MS)
 
 
-def generate_purchase_scam(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_purchase_scam(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate a purchase scam: a seller charges many buyers for nonexistent goods, asks some for
     extra fees, and withdraws the proceeds.
     """
@@ -95,9 +93,7 @@ def generate_purchase_scam(
             balance -= amount
 
 
-def generate_invoice_redirection(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_invoice_redirection(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate invoice redirection: businesses pay a supplier's invoices to an account given in a
     forged letter, and the money is then dispersed.
     """
@@ -120,9 +116,7 @@ def generate_invoice_redirection(
             yield PaymentAttempt(sent_ms, impostor, rng.choice(exits), amount)
 
 
-def generate_front_business(
-    rng: Random, population: Population, begin_ms: int
-) -> Iterator[PaymentAttempt]:
+def generate_front_business(rng: Random, population: Population, begin_ms: int) -> Payments:
     """Generate laundering through a front business: runners make fake purchases at a real shop,
     which pays the money out as wages and supplier invoices.
     """
@@ -147,7 +141,7 @@ def generate_front_business(
 
 def _generate_cash_out(
     rng: Random, time_ms: int, mule: bytes, exits: list[bytes], amount: int
-) -> Iterator[PaymentAttempt]:
+) -> Payments:
     """Yield one or two payments in which a mule forwards the amount received, less a fee."""
     for part in _split_unevenly(rng, _deduct_fee(rng, amount), rng.randint(1, 2)):
         sent_ms = _add_random_delay(rng, time_ms, 3 * MINUTE_MS, 8 * HOUR_MS)
@@ -208,7 +202,7 @@ def _shift_to_daytime(rng: Random, time_ms: int) -> int:
     return time_ms - time_of_day_ms + rng.randint(7 * HOUR_MS, 14 * HOUR_MS)
 
 
-BLIND_PATTERNS: Final[dict[str, Callable[[Random, Population, int], Iterator[PaymentAttempt]]]] = {
+BLIND_PATTERNS: Final[dict[str, Pattern]] = {
     "layered mules": generate_layered_mules,
     "safe account scam": generate_safe_account_scam,
     "purchase scam": generate_purchase_scam,

@@ -19,8 +19,7 @@ from tallystick.services.fraud.synthetic.dataset import (
     build_ledger_payments,
     simulate_days,
 )
-from tallystick.services.fraud.synthetic.fraud_patterns import Pattern
-from tallystick.services.fraud.synthetic.population import generate_population
+from tallystick.services.fraud.synthetic.population import Pattern, generate_population
 
 CASE_DAYS: Final = 5
 """Duration of the longest cases. No case starts within this many days of the end."""

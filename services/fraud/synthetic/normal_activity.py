@@ -6,7 +6,7 @@ house and pays five new payees large sums in one day. A car is paid for in two p
 limit. A model that had never seen such payments would flag them.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from random import Random
 from typing import Final
 
@@ -14,6 +14,7 @@ from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
 from tallystick.services.fraud.synthetic.population import (
     PERSON_LIMIT_MINOR,
     PaymentAttempt,
+    Payments,
     Person,
     Population,
 )
@@ -25,7 +26,7 @@ MONTH_DAYS: Final = 30
 
 def generate_legitimate_day(
     rng: Random, population: Population, day: int, midnight_ms: int
-) -> Iterator[PaymentAttempt]:
+) -> Payments:
     """Yield all legitimate payments of one day, in no particular order."""
     residents = [resident for resident in population.people if resident.opened_day <= day]
     for person in residents:
@@ -50,7 +51,7 @@ def generate_legitimate_day(
 
 def _generate_everyday_payments(
     rng: Random, population: Population, person: Person, midnight_ms: int
-) -> Iterator[PaymentAttempt]:
+) -> Payments:
     """Yield a resident's purchases, mostly at their usual shops, and payments to friends."""
     purchases = int(person.purchases_per_day + rng.random())
     for _ in range(purchases):
@@ -78,7 +79,7 @@ def _generate_everyday_payments(
 
 def _generate_shared_bill(
     rng: Random, population: Population, residents: list[Person], midnight_ms: int
-) -> Iterator[PaymentAttempt]:
+) -> Payments:
     """Yield a split bill: friends pay the host, who pays the restaurant."""
     host, *guests = rng.sample(residents, rng.randint(4, 9))
     time_ms = midnight_ms + 20 * HOUR_MS
@@ -93,7 +94,7 @@ def _generate_shared_bill(
 
 def _generate_club_fees(
     rng: Random, population: Population, residents: list[Person], midnight_ms: int
-) -> Iterator[PaymentAttempt]:
+) -> Payments:
     """Yield a club's annual fees, which its treasurer collects over a few days and then spends."""
     treasurer, *members = rng.sample(residents, min(len(residents), rng.randint(12, 30)))
     fee = rng.choice((30_00, 60_00, 120_00))
@@ -107,7 +108,7 @@ def _generate_club_fees(
 
 def _generate_house_move(
     rng: Random, population: Population, residents: list[Person], midnight_ms: int
-) -> Iterator[PaymentAttempt]:
+) -> Payments:
     """Yield the payments of a house move: large amounts to several new payees in one day."""
     person = rng.choice(residents)
     for payee in rng.sample((*population.shops, *population.employers), rng.randint(3, 6)):
@@ -117,7 +118,7 @@ def _generate_house_move(
 
 def _generate_car_purchase(
     rng: Random, population: Population, residents: list[Person], midnight_ms: int
-) -> Iterator[PaymentAttempt]:
+) -> Payments:
     """Yield a car purchase: one attempt above the limit, followed by two payments within it."""
     buyer, seller = rng.sample(residents, 2)
     time_ms = _random_daytime_ms(rng, midnight_ms)
@@ -128,7 +129,7 @@ def _generate_car_purchase(
     yield PaymentAttempt(time_ms + 4 * MINUTE_MS, buyer.account, seller.account, remainder)
 
 
-_Scenario = Callable[[Random, Population, list[Person], int], Iterator[PaymentAttempt]]
+_Scenario = Callable[[Random, Population, list[Person], int], Payments]
 _UNUSUAL_SCENARIOS: Final[tuple[tuple[_Scenario, float], ...]] = (
     (_generate_shared_bill, 0.002),
     (_generate_club_fees, 0.0002),

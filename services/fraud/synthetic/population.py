@@ -2,6 +2,7 @@
 habits, shops and employers. The same random seed always gives the same population.
 """
 
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from hashlib import sha256
 from random import Random
@@ -60,6 +61,11 @@ class Population:
 
     def limit(self, account: bytes) -> int:
         return self.limits.get(account, PERSON_LIMIT_MINOR)
+
+
+Payments = Iterator[PaymentAttempt]
+Pattern = Callable[[Random, Population, int], Payments]
+"""A function that yields the payments of one case or event, given its start time."""
 
 
 def derive_account_id(population_name: str, name: str) -> bytes:

@@ -5,14 +5,16 @@ romance scam, a fundraiser resembles a mule's fan-in, and invoices fall just bel
 threshold. Without them, a model would learn that every large or repeated payment is fraud.
 """
 
-from collections.abc import Callable, Iterator
 from random import Random
 from typing import Final
 
 from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
-from tallystick.services.fraud.synthetic.population import PaymentAttempt, Population
-
-Payments = Iterator[PaymentAttempt]
+from tallystick.services.fraud.synthetic.population import (
+    Pattern,
+    PaymentAttempt,
+    Payments,
+    Population,
+)
 
 
 def random_amount_near(rng: Random, median: float, spread: float = 0.7) -> int:
@@ -220,7 +222,7 @@ def _generate_account_reactivation(rng: Random, population: Population, time_ms:
     yield PaymentAttempt(time_ms, account, payee, random_amount_near(rng, 600_00, 1.2))
 
 
-_EVENTS: Final[tuple[tuple[Callable[[Random, Population, int], Payments], float], ...]] = (
+_EVENTS: Final[tuple[tuple[Pattern, float], ...]] = (
     (_generate_private_sale, 0.012),
     (_generate_used_car_sale, 0.0004),
     (_generate_renovation, 0.001),

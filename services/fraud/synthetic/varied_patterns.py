@@ -8,14 +8,15 @@ from random import Random
 from typing import Final
 
 from tallystick.common.time_units import DAY_MS, HOUR_MS, MINUTE_MS
-from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS, Pattern
+from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.population import (
     THRESHOLD_MINOR,
+    Pattern,
     PaymentAttempt,
+    Payments,
     Population,
 )
 from tallystick.services.fraud.synthetic.varied_activity import (
-    Payments,
     random_amount_near,
     random_business,
     random_delay_ms,

@@ -15,11 +15,11 @@ from msgspec import structs
 from tallystick.common.time_units import DAY_MS
 from tallystick.services.fraud.payment_record import NO_THRESHOLD, CustomerKind, LabelledPayment
 from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, build_ledger_payments
-from tallystick.services.fraud.synthetic.fraud_patterns import Pattern
 from tallystick.services.fraud.synthetic.normal_activity import generate_legitimate_day
 from tallystick.services.fraud.synthetic.population import (
     FIRM_LIMIT_MINOR,
     PERSON_LIMIT_MINOR,
+    Pattern,
     PaymentAttempt,
     Population,
     derive_account_id,

@@ -12,8 +12,7 @@ import pytest
 from benches import amlsim
 from benches.amlsim_file import STEP_MS, keep_first_per_pair, read_payments, with_shuffled_amounts
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.evaluation import rank_by_amount
-from tallystick.services.fraud.evaluation_views import bank_view
+from tallystick.services.fraud.evaluation import bank_view, rank_by_amount
 
 CSV_HEADER = "sourceNodeId,targetNodeId,value,time\n"
 NODES_CSV = "nodeid,isFraud,init_balance,fraudStep\n" + "".join(

@@ -15,7 +15,7 @@ from tallystick.network.proofs.verification_result import (
     EXIT_NOT_VERIFIED,
     EXIT_VERIFIED,
 )
-from tallystick.network.proofs.verifier import Verifier, verify_account, verify_receipt
+from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX, Verifier, verify_receipt
 from tallystick.network.wire.blocks import Header, Result
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction, Transfer
@@ -505,6 +505,10 @@ def build_account_state(accounts: int) -> tuple[StateMap, dict[bytes, bytes]]:
     state = StateMap()
     state.load(sorted(leaves.items()))
     return state, leaves
+
+
+def verify_account(account, value, blind, proof, block, genesis):
+    return Verifier(genesis).record(ACCOUNT_KEY_PREFIX + account, value, blind, proof, block)
 
 
 def chain_with_state_root(root: bytes) -> Chain:

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.money import format_amount, parse_amount, saturating_sum
+from tallystick.network.wire.money import format_amount, parse_amount
 from tallystick.network.wire.reason_codes import RejectReason
 
 
@@ -95,12 +95,3 @@ def test_format_amount_keeps_all_decimals() -> None:
     assert format_amount(-5, 2) == "-0.05"
     assert format_amount(-1_234, 0) == "-1234"
     assert format_amount(1_000_000, 6) == "1.000000"
-
-
-def test_sums_saturate_instead_of_overflowing() -> None:
-    assert saturating_sum(1, 2) == 3
-    assert saturating_sum(bounds.AMOUNT_MINOR_MAX, 0) == bounds.AMOUNT_MINOR_MAX
-    assert saturating_sum(bounds.AMOUNT_MINOR_MAX, 1) == bounds.AMOUNT_MINOR_MAX
-    assert (
-        saturating_sum(bounds.AMOUNT_MINOR_MAX, bounds.AMOUNT_MINOR_MAX) == bounds.AMOUNT_MINOR_MAX
-    )

@@ -9,17 +9,14 @@ from msgspec.structs import replace
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.services.fraud.evaluation import (
-    compute_ranking_metrics,
-    evaluate_ranking,
-    rank_by_amount,
-    rank_by_rules,
-    select_alerts,
-)
-from tallystick.services.fraud.evaluation_views import (
     BANKS,
     VIEWS,
     bank_view,
+    compute_ranking_metrics,
     iter_visible_examples,
+    rank_by_amount,
+    rank_by_rules,
+    select_alerts,
     supervisor_view,
 )
 from tallystick.services.fraud.model_builder import TREES_DAYS_MIN, train_online_ranker
@@ -37,6 +34,7 @@ from tallystick.services.fraud.synthetic.dataset import BEGIN_MS, generate_payme
 from tallystick.services.fraud.synthetic.fraud_patterns import TRAINING_PATTERNS
 from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation, merge_payments
 from tallystick.services.fraud.training_examples import build_examples
+from tests.unit.services.fraud.rankings import evaluate_ranking
 from tests.unit.services.fraud.trained_models import training_examples
 
 PATTERNS = {name: pattern for group in GROUPS.values() for name, pattern in group.items()}

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tallystick.network.wire.errors import OperationalError
-from tallystick.services.fraud.evaluation import evaluate_ranking, rank_by_amount, rank_by_rules
+from tallystick.services.fraud.evaluation import rank_by_amount, rank_by_rules
 from tallystick.services.fraud.features import NAMES
 from tallystick.services.fraud.models import model_store, training
 from tallystick.services.fraud.models.half_space_trees import SCALE_FIRST, WINDOW, OnlineTrees
@@ -15,6 +15,7 @@ from tallystick.services.fraud.payment_record import ObservedPayment, PaymentRes
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.training_examples import build_examples
+from tests.unit.services.fraud.rankings import evaluate_ranking
 from tests.unit.services.fraud.trained_models import (
     full_model,
     small_model,

@@ -41,7 +41,7 @@ def keep_response(request: CatchUpMessage, response: CatchUpMessage) -> CatchUpM
 
 
 class FakeSnapshotSources:
-    """A `fetching.SnapshotSources` that serves test ledgers with the real server code. Its clock
+    """A `ports.SnapshotSources` that serves test ledgers with the real server code. Its clock
     advances only while the caller waits.
     """
 
