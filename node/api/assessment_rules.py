@@ -48,7 +48,7 @@ from tallystick.network.wire.transactions.codec import (
     TRANSACTION,
     starts_with_fields,
 )
-from tallystick.node.api.ports import AccountView, Ledger
+from tallystick.node.api.ports import AccountView, Ledger, LocationView
 
 _OutgoingPayment: TypeAlias = Transfer | Payment | Instruction
 
@@ -165,6 +165,10 @@ class LedgerAssessmentRules:
             has_role = self.is_bank_attester(account) or self.is_network_service(account)
             return "" if has_role else f"{no_role} `attester`, `score` or `screening`"
         return "the service returned a transaction that is not a score or an assessment"
+
+    def locate(self, attestation: Transaction) -> LocationView | None:
+        """Return the position of this service's first attestation about the same payment."""
+        return self._reader().locate(attestation.account, attestation.id)
 
     def is_bank_attester(self, account: bytes) -> bool:
         """Return whether an account has its bank's `attester` role."""

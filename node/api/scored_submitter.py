@@ -210,7 +210,10 @@ class ScoredSubmitter:
         if not (answers or delayed):
             return await self._node.submit(bodies, wait, participant, remaining_s)
         if others := [raw for raw in bodies if raw not in answers and raw not in delayed]:
-            results = await self._node.submit(others, wait, participant, remaining_s)
+            try:
+                results = await self._node.submit(others, wait, participant, remaining_s)
+            except Refused as error:  # which must not apply to the payments that were accepted
+                results = tuple(Answer("refused", body_id(raw), error.reason) for raw in others)
             answers.update(zip(others, results, strict=True))
         if delayed:
             remaining_s = started_s + min(timeout_s, QUEUE_S_MAX) - time.monotonic()
@@ -426,25 +429,32 @@ class ScoredSubmitter:
         self, attestations: Iterable[bytes], payments: Mapping[bytes, bytes]
     ) -> dict[bytes, Answer]:
         """Return the results of attestations, and of the `payments` that were attached to them."""
-        submit_attached = self._submit_attached if payments else None
+        submit = self._submit_attached if payments else None
         raws = list(dict.fromkeys([*payments, *attestations]))
         try:
-            if submit_attached is None:
+            if submit is None:
                 results = await self._node.submit(raws, Wait.FINAL, None, ORDERING_TIMEOUT_S)
                 return dict(zip(raws, results, strict=True))
             raws += payments.values()
-            results = await submit_attached(
-                raws, Wait.FINAL, None, ORDERING_TIMEOUT_S, len(payments)
-            )
+            results = await submit(raws, Wait.FINAL, None, ORDERING_TIMEOUT_S, len(payments))
         except Refused:
             return _refuse_as_overloaded(raws)
         except OperationalError:
             return {raw: Answer("pending", body_id(raw)) for raw in raws}
         answers = dict(zip(raws, results, strict=True))
-        if any(_is_ordered_before(answers[raw], answers[key]) for key, raw in payments.items()):
+        if any(self._is_early(answers[raw], key, answers[key]) for key, raw in payments.items()):
             log.warning("a payment was ordered before its attestation; using two blocks from now")
             self._submit_attached = None
         return answers
+
+    def _is_early(self, payment: Answer, attestation: bytes, result: Answer) -> bool:
+        """Return whether a payment precedes its attestation, and any from an earlier attempt."""
+        position = payment.height, payment.index
+        is_in_order = result.state == "final" and (result.height, result.index) < position
+        if payment.state != "final" or is_in_order:
+            return False
+        first = self.rules.locate(TRANSACTION.decode(attestation))
+        return first is None or (first.height, first.index) > position
 
     def _report_failure(self, service_name: str, failure: str) -> None:
         """Log a service's failure unless it is the same as its last. An empty one is a success."""
@@ -455,11 +465,6 @@ class ScoredSubmitter:
 
 def _refuse_as_overloaded(raws: Iterable[bytes]) -> dict[bytes, Answer]:
     return {raw: Answer("refused", body_id(raw), RejectReason.OVERLOADED) for raw in raws}
-
-
-def _is_ordered_before(payment: Answer, attestation: Answer) -> bool:
-    is_earlier = (payment.height, payment.index) < (attestation.height, attestation.index)
-    return payment.state == "final" and (is_earlier or attestation.state in ("pending", "received"))
 
 
 def _describe_ordering_failure(answers: Sequence[Answer]) -> str:

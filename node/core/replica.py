@@ -269,8 +269,8 @@ class Replica:
                 self.censorship_detector.record_resend(last_resent)
             if censorship := self.intake.upgrades.detect_censorship(self._engine, self.peers.up):
                 self._drive_engine(censorship, now_ms)
-            self._arrivals_at_resend = self.pool.arrival_count
-            self._batches.submissions.sweep()
+            arrivals, self._arrivals_at_resend = self._arrivals_at_resend, self.pool.arrival_count
+            self._batches.sweep(arrivals, self.proposal_validator.list_needed_ids(), self._step)
             self._catch_up_server.snapshots.close_idle_snapshots(now_ms)
             report_clock_skew(self.clock, self.ledger, now_ms, self._step)
 

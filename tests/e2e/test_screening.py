@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from tallystick import LocalSigner, Wallet
+from tallystick import BlockingWallet, LocalSigner, Wallet
 from tallystick.cli.bootstrap import tokens
+from tallystick.cli.site.files import edit_settings
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
@@ -59,6 +60,7 @@ def wait_until(condition: Callable[[], object]) -> None:
 @dataclass
 class ScreenedNetwork:
     net: RunningNetwork
+    attester: AccountId
     payer: AccountId
     shops: list[AccountId]
     """Accounts at another bank, which the payer's bank has no names for."""
@@ -116,7 +118,7 @@ def screened(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ScreenedNetwo
         with subprocess.Popen([*fraud, "run"], cwd=net.folder) as service:
             try:
                 wait_until(is_connected)
-                yield ScreenedNetwork(net, payer, shops)
+                yield ScreenedNetwork(net, attester, payer, shops)
             finally:
                 service.kill()
 
@@ -163,3 +165,24 @@ def test_screening_survives_loss_and_restart_of_validator(screened: ScreenedNetw
         change_node("bank-a")
         with screened.wallet() as wallet:
             assert isinstance(wallet.pay_request(request), Settled)
+
+
+def test_payment_shares_its_attestations_block_only_with_setting(screened: ScreenedNetwork) -> None:
+    net = screened.net
+    token = (net.folder / "tokens" / "regulator.jwt").read_text().strip()
+
+    def pay_in_one_block() -> bool:
+        with screened.wallet() as wallet:
+            payment = wallet.pay_request(screened.request(screened.shops[0], "Corner Bakery"))
+        with BlockingWallet.connect(net.file, token=token) as regulator:
+            attestation = regulator.fetch_outcome(screened.attester, payment.reference.digest)
+        assert isinstance(payment, Settled)
+        assert isinstance(attestation, Settled)
+        return payment.height == attestation.height
+
+    assert not any(pay_in_one_block() for _ in range(3))
+    for name in list(net.running):
+        net.stop_node(name)
+        edit_settings(net.folder / "nodes" / name / "node.toml", {"same_block_attestations": True})
+        net.start_node(name)
+    wait_until(pay_in_one_block)  # it takes two blocks until the service has reconnected

@@ -185,6 +185,13 @@ class Batches:
             self._release([pending.batch for pending in removed], step)
         return removed
 
+    def sweep(self, arrived_before: int, proposed_ids: Iterable[BodyId], step: Step) -> None:
+        """Drop closed submissions, and the orphaned attached payments that no proposal needs."""
+        self.submissions.sweep()
+        if orphans := self.pool.find_orphans(arrived_before).difference(proposed_ids):
+            self.remove(sorted(orphans), step)
+            self.pool.forget(orphans)
+
     def _release(self, batches: list[bytes], step: Step) -> None:
         """Decrement the count of pending transactions in each listed batch, and delete a batch from
         the database when its count reaches zero.

@@ -155,9 +155,7 @@ class Intake:
                 for index, body in enumerate(layer.bodies)
                 for body_id in (body.body_id, *duplicates.get(body.digest, ()))
             ]
-        if (
-            layer.changes.resolved_payments
-        ):  # a payment that also ended in this block gets its final outcome
+        if layer.changes.resolved_payments:  # one that also ended here gets its final outcome
             final_index_by_digest = {
                 outcome.digest: index
                 for index, outcome in enumerate(layer.changes.resolved_payments, len(body_ids))

@@ -100,8 +100,8 @@ class PeerIntake:
         default_factory=lambda: PeerRateLimiter(RESPONSE_CHARGE_BYTES_MIN)
     )
     """Rate limit on the transactions that each validator may request from us."""
-    _checking: set[BodyId] = field(default_factory=set)
-    """Transactions whose signatures are being verified."""
+    _checking: dict[BodyId, bool] = field(default_factory=dict)
+    """Transactions whose signatures are being verified, and whether each was forwarded again."""
     _forwarded_by: dict[NodeId, int] = field(default_factory=dict)
     """How many of those each validator forwarded. They count against its limit, so that a flood
     cannot build up a verification backlog.
@@ -145,7 +145,7 @@ class PeerIntake:
         ones to the mempool. If the sender asked for it, send a signed acknowledgement once we have
         the whole batch.
         """
-        self._checking.difference_update(origin.checked_ids)
+        repeated_ids = [body_id for body_id in origin.checked_ids if self._checking.pop(body_id)]
         if origin.forwarded_ids:
             self._forwarded_by[origin.sender] -= len(origin.checked_ids)
         valid_bodies = [result for result in results if isinstance(result, CheckedBody)]
@@ -165,6 +165,7 @@ class PeerIntake:
                 if type(body.transaction) in self.batches.pool.supported_types
             ]:
                 self.batches.add_attached(arrivals, origin.attestations, step)
+                self.batches.detach(repeated_ids)
         elif new_bodies:
             digest = batch_digest([body.body_id for body in new_bodies])
             rows = step.pairs if origin.needs_ack else step.later
@@ -227,6 +228,7 @@ class PeerIntake:
             return step.trace("peer-over-its-bound", sender=sender)
         ids = body_ids(bodies)
         self.batches.detach(ids)
+        self._checking.update(dict.fromkeys(self._checking.keys() & ids, True))
         return self._begin_check(sender, bodies, ids, step, sign)
 
     def _on_attached(
@@ -264,12 +266,12 @@ class PeerIntake:
         pool = self.batches.pool
         ids = forwarded_ids or body_ids(bodies)
         new_bodies = dict(zip(ids, bodies, strict=True))
-        known_ids = pool.filter_known(ids) | (self._checking & new_bodies.keys())
+        known_ids = pool.filter_known(ids) | (self._checking.keys() & new_bodies.keys())
         for body_id in known_ids:
             del new_bodies[body_id]
         if new_bodies:
             origin = FromMember(sender, forwarded_ids, tuple(new_bodies), sign, attestations)
-            self._checking.update(new_bodies)
+            self._checking.update(dict.fromkeys(new_bodies, False))
             if forwarded_ids:
                 self._forwarded_by[sender] = self._forwarded_by.get(sender, 0) + len(new_bodies)
             step.request_transaction_check(

@@ -278,6 +278,19 @@ class Mempool:
         ids = {body.body_id for body in bodies}
         return self.get_bodies(key for key, value in self.attached.items() if value in ids)
 
+    def find_orphans(self, arrived_before: int) -> set[BodyId]:
+        """Return the attached payments up to this arrival number whose attestation is absent."""
+        return {
+            body_id
+            for body_id, attestation in self.attached.items()
+            if (attestation not in self._transactions or attestation in self.attached)
+            and self._transactions[body_id].number <= arrived_before
+        }
+
+    def forget(self, body_ids: Iterable[BodyId]) -> None:
+        """Accept further copies of transactions that have just been removed but are not final."""
+        self._recently_removed.difference_update(body_ids)
+
     def bank(self, pending: PendingTransaction) -> int:
         """Return the bank under which a pending transaction is queued, looking it up if
         necessary.

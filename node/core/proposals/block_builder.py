@@ -54,7 +54,7 @@ class BlockBuilder:
         state = ledger.layered_state(parent)
         bodies = self._filter_orderable(selected, state, time_ms)
         queued_count = len(bodies)
-        if attached := self.pool.select_attached(bodies):
+        if upgrade is None and (attached := self.pool.select_attached(bodies)):
             self._append_payments(bodies, self._filter_orderable(attached, state, time_ms))
         try:
             layer = ledger.execute(parent, time_ms, self.node_id, bodies)

@@ -152,6 +152,10 @@ class ProposalValidator:
         """
         return any(self.uncommitted[link].ids == body_id for link in self._needed_blocks)
 
+    def list_needed_ids(self) -> list[BodyId]:
+        """Return the transactions of the non-final blocks that we need."""
+        return [key for link in self._needed_blocks for key in self.uncommitted[link].body_ids()]
+
     def is_valid_in_waiting_block(self, body: CheckedBody) -> bool:
         """Return whether a block is waiting for this transaction, and is allowed to contain it."""
         for block_hash, missing_ids in self._missing_by_block.items():

@@ -8,6 +8,8 @@ from prometheus_client import CollectorRegistry
 
 from tallystick.network.proofs.governance_records import ROLE, role_key, setting_digest
 from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Attest, Change, NewRole, Subject
 from tallystick.network.wire.transactions.codec import body_id
 from tallystick.network.wire.transactions.controls import Assessment
@@ -67,10 +69,10 @@ class ScreenedNetwork(ControlsNetwork):
         block = next((block for block in blocks if bodies[-1] in block), ())
         return answers, any(type(self.bodies.check(raw).transaction) is Attest for raw in block)
 
-    def attest(self, raw):
+    def attest(self, raw, basis=ZERO):
         fields = {"subject": int(Subject.ASSESSMENT), "value": Assessment(0, False).value}
         digest = self.bodies.check(raw).digest
-        return self.build_signed(BANK, Attest, BANK, id=digest, basis=ZERO, **fields)
+        return self.build_signed(BANK, Attest, BANK, id=digest, basis=basis, **fields)
 
     def has_settled(self, answer):
         return self.outcomes_at(answer.height)[answer.index].reason == 0
@@ -135,3 +137,31 @@ async def test_node_stops_attaching_after_a_validator_orders_a_payment_alone(net
     assert not network.has_settled(answer)
     (answer,), is_shared = await network.send([make_transfer(network)])
     assert (network.has_settled(answer), is_shared) == (True, False)
+
+
+async def test_node_keeps_attaching_after_a_retry_that_follows_its_payment(network, monkeypatch):
+    def finish_first_attempt(bodies):
+        for raw in (network.attest(bodies[-1], basis=bytes([1]) * 32), bodies[-1]):
+            network.submit_and_wait(raw)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(network, "before_submission", finish_first_attempt)
+        (answer,), _ = await network.send([make_transfer(network)])
+    assert network.has_settled(answer)
+    _, is_shared = await network.send([make_transfer(network)])
+    assert is_shared
+
+
+async def test_busy_node_does_not_refuse_a_request_that_has_partly_settled(network, monkeypatch):
+    bodies = [make_transfer(network), make_transfer(network)]
+    attest = network.attest
+
+    def refuse_second_payment(raws):
+        if raws == bodies[1:]:
+            raise Refused(RejectReason.OVERLOADED)
+
+    monkeypatch.setattr(network, "attest", lambda raw: attest(bodies[0]))
+    monkeypatch.setattr(network, "before_submission", refuse_second_payment)
+    (first, second), _ = await network.send(bodies)
+    assert network.has_settled(first)
+    assert (second.state, second.reason) == ("refused", RejectReason.OVERLOADED)

@@ -127,7 +127,8 @@ def test_payment_is_refused_with_its_attestation(network):
 
 
 @pytest.mark.parametrize("source", ["client", "validator"])
-def test_ordinary_copy_detaches_payment_whose_attestation_never_arrives(network, source):
+def test_ordinary_copy_detaches_payment_after_a_restart(network, source, monkeypatch):
+    monkeypatch.setattr(pool.Mempool, "find_orphans", lambda *_: set())
     attestation, payment = network.make_pair()
     for node in (0, 1, 2):
         network.deliver_bodies(3, node, AttachedPayments(((body_id(attestation), payment),)))
@@ -145,6 +146,54 @@ def test_ordinary_copy_detaches_payment_whose_attestation_never_arrives(network,
         network.deliver_bodies(3, 1, Forward((payment,), sign=False))
     network.advance_time(100)
     assert payment in network.find_positions()
+
+
+def test_ordinary_copy_detaches_payment_that_is_being_verified(network):
+    payment = network.make_pair()[1]
+    network.get_node(1).delayed_checks = []
+    network.deliver_bodies(3, 1, AttachedPayments(((ZERO, payment),)))
+    network.deliver_bodies(2, 1, Forward((payment,), sign=False))
+    network.resume_checks(1)
+    network.advance_time(100)
+    assert payment in network.find_positions()
+
+
+@pytest.mark.parametrize("attestation", ["unknown", "itself"])
+def test_orphaned_payment_frees_its_slot_and_can_be_submitted_again(network, attestation):
+    payment = network.make_pair()[1]
+    attached = ((ZERO if attestation == "unknown" else body_id(payment), payment),)
+    for node in (0, 1, 2):
+        network.deliver_bodies(3, node, AttachedPayments(attached))
+    network.advance_time(3_000)
+    network.assert_nothing_pending()
+    assert payment not in network.find_positions()
+    assert network.measure_finality_ms(network.submit(3, payment)) is not None
+
+
+def test_orphaned_payments_do_not_block_a_restarted_nodes_clients(network, monkeypatch):
+    monkeypatch.setattr(pool, "OWN_WAITING_MAX", 1)
+    network.deliver_bodies(3, 1, AttachedPayments(((ZERO, network.make_pair()[1]),)))
+    network.submit_one(1, network.make_pair()[1])  # a write, which also stores the orphan
+    network.crash(1)
+    network.start(1)
+    network.run_until_idle()
+    assert network.get_replica(1).pool.attached
+    network.advance_time(3_000)
+    assert network.submit_one(1, network.make_pair()[1], Wait.RECEIVED).state != "refused"
+
+
+def test_orphaned_payment_is_kept_while_a_proposal_needs_it():
+    network = PairNetwork()
+    payment = network.make_pair()[1]
+    for node in (1, 2, 3):
+        network.deliver_bodies(0, node, AttachedPayments(((ZERO, payment),)))
+    network.loses_frame = lambda sender, _, frame: sender != 0 or frame[0] != Channel.CONSENSUS
+    network.submit(0, payment)
+    network.advance_time(100)
+    network.crash(1)
+    network.start(1)
+    network.advance_time(3_000)
+    assert all(body_id(payment) in network.get_replica(node).pool.attached for node in (1, 2, 3))
 
 
 def test_attached_payments_count_against_the_senders_limit(network, monkeypatch):
