@@ -6,6 +6,7 @@ replaced by one that prints installation instructions.
 """
 
 from collections.abc import Callable, Iterator, Mapping
+from copy import copy
 from importlib import import_module
 from typing import Any, ClassVar, Final, TypeVar
 
@@ -13,7 +14,6 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from tallystick.cli.command_table import COMMANDS, SECTIONS, Entry
-from tallystick.cli.earlier_names import CommandWithEarlierFlags
 from tallystick.cli.error_boundary import error_boundary, guard_wallet_command
 from tallystick.cli.extras import Extra
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
@@ -74,7 +74,6 @@ class RootGroup(CommandGroup):
 
 
 def _write_sections(formatter: Any, sections: Mapping[str, Mapping[str, str]]) -> None:
-    """Write the commands and their summaries under each heading, in aligned columns."""
     name_width = max(len(name) for summaries in sections.values() for name in summaries)
     summary_length = 2 * (formatter.width - name_width - 4)
     for heading, summaries in sections.items():
@@ -189,3 +188,26 @@ def _takes_value(parameter: Any) -> bool:
 
 def _shorten_summary(summary: str, length_max: int) -> str:
     return TyperCommand(None, help=summary).get_short_help_str(length_max)
+
+
+class CommandWithEarlierFlags(TyperCommand):
+    """A command whose help shows only the first long spelling of each option.
+
+    Declare a renamed flag as `typer.Option("--current", "--earlier")`. A renamed command needs only
+    a second, hidden registration. GLOSSARY.md lists the earlier names.
+    """
+
+    @property
+    def documented_params(self) -> list[Any]:
+        """Copies of the command's parameters, without the earlier spellings."""
+        parameters = [copy(parameter) for parameter in self.params]
+        for parameter in parameters:
+            earlier_flags = [flag for flag in parameter.opts if flag.startswith("--")][1:]
+            parameter.opts = [flag for flag in parameter.opts if flag not in earlier_flags]
+        return parameters
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        """Write the arguments and options under their current names."""
+        documented = copy(self)
+        documented.params = self.documented_params
+        TyperCommand.format_options(documented, ctx, formatter)

@@ -70,7 +70,6 @@ def _wrap_sync_method(
 
 
 def _copy_docstring(method: object) -> Callable[[Callable[P, T]], Callable[P, T]]:
-    """Return a decorator that copies the docstring of a `Wallet` method."""
 
     def decorate(function: Callable[P, T]) -> Callable[P, T]:
         function.__doc__ = method.__doc__
@@ -363,7 +362,6 @@ class BlockingWallet:
         yield from self._iterate_async_stream(self.wallet.pending_events(account, after=after))
 
     def _iterate_async_stream(self, stream: "Incoming | AsyncGenerator[Any]") -> Iterator[Any]:
-        """Yield the items of an asynchronous stream, and close it afterwards."""
         try:
             while (item := self._run(_next_or_none(stream), is_unbounded=True)) is not None:
                 yield item

@@ -159,7 +159,6 @@ class LoopThread:
         self._runner.close()
 
     def _start_loop(self, runner: asyncio.Runner | None = None) -> None:
-        """Create and start an event loop for the current process."""
         self._pid = os.getpid()
         self._calls: dict[Future[Any], bool] = {}
         """The calls in progress, and whether each may wait indefinitely."""

@@ -130,8 +130,7 @@ def show(
 
     The data is verified against the genesis file.
     """
-    options = replace(holder, account=account_id or holder.account)
-    balance, terms = _read_balance(options, confirmed)
+    balance, terms = _read_balance(holder, account_id, confirmed)
     document = _build_account_document(balance, terms)
     if json:
         show_json(document)
@@ -159,9 +158,7 @@ def balance(
     json: Json = False,
 ) -> None:
     """Show an account's balances, verified against the genesis file."""
-    options = replace(holder, account=account_id or holder.account)
-    account_balance, terms = _read_balance(options, confirmed)
-    document = _build_account_document(account_balance, terms)
+    document = _build_account_document(*_read_balance(holder, account_id, confirmed))
     if json:
         fields = ("account", "height", "time_ms", "balances", "reserved")
         show_json({field: document[field] for field in fields if field in document})
@@ -187,7 +184,7 @@ def issue(
     sender.send(call)
 
 
-def _read_balance(options: WalletOptions, confirmed: bool) -> tuple[Balance, Terms]:
+def _read_balance(holder: WalletOptions, account_id: str, confirmed: bool) -> tuple[Balance, Terms]:
     """Return the balance, with its headroom lowered to what the visible limit rows allow."""
 
     async def call(wallet: Wallet) -> tuple[Balance, Terms]:
@@ -201,7 +198,7 @@ def _read_balance(options: WalletOptions, confirmed: bool) -> tuple[Balance, Ter
             )
         return replace(account_balance, headroom_minor=headroom), wallet.terms
 
-    return options.run(call, key=not options.account)
+    return holder.run_for_account(call, account_id)
 
 
 def parse_public_key(text: str) -> bytes:

@@ -7,7 +7,6 @@ import errno
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal
@@ -15,11 +14,13 @@ from typing import Annotated, Any, Literal
 import msgspec
 import typer
 
+from tallystick.cli.wallet_support.instruction_output import format_leg
 from tallystick.cli.wallet_support.options import AccountArgument, Force, Holder, Json
 from tallystick.cli.wallet_support.output import (
     escape_controls,
     format_timestamp,
     show_json,
+    show_result,
     show_table,
 )
 from tallystick.common.atomic_files import write_output
@@ -106,8 +107,7 @@ def history(
         _warn_if_lagging(wallet)
         return entries
 
-    wallet_options = replace(holder, account=account_id or holder.account)
-    entries = wallet_options.run(fetch_entries, key=not wallet_options.account)
+    entries = holder.run_for_account(fetch_entries, account_id)
     if json:
         show_json({"entries": [build_entry_document(entry) for entry in entries]})
     else:
@@ -168,15 +168,11 @@ def statement(
         query = {"period": period, "asset": asset, "decimal": decimal}
         return await wallet.books.save(wallet.account, query, out)
 
-    wallet_options = replace(holder, account=account_id or holder.account)
     if out is not None and out.exists() and not force:
         raise FileExistsError(errno.EEXIST, "File exists", str(out))
-    result = wallet_options.run(fetch_statement, key=not wallet_options.account)
+    result = holder.run_for_account(fetch_statement, account_id)
     if isinstance(result, int):
-        if json:
-            show_json({"file": str(out), "bytes": result})
-        else:
-            typer.echo(f"{out}: {result:,} bytes")
+        show_result(json, {"file": str(out), "bytes": result}, f"{out}: {result:,} bytes")
         return
     has_reservations = any(total.reserved_change for total in result.totals)
     columns = (*TOTAL_COLUMNS, "reserved_change") if has_reservations else TOTAL_COLUMNS
@@ -335,9 +331,6 @@ def _format_counterparty(entry: Entry) -> str:
 
 
 def _format_note(entry: Entry) -> str:
-    """Return the text for the "note" column of the account history table: the payment's reference
-    or abbreviated id, or the reason why it did not settle.
-    """
     if entry.status != "settled":
         status_text = f"{entry.status} {entry.reason or ''}".strip()
         if entry.status in ("rejected", "expired") and entry.moved > 0:
@@ -394,8 +387,7 @@ def watch(
                 if getattr(sys.stdout, "write_error", None) is not None:
                     return  # standard output was closed
 
-    wallet_options = replace(holder, account=account_id or holder.account)
-    wallet_options.run(print_payments, key=not wallet_options.account)
+    holder.run_for_account(print_payments, account_id)
 
 
 async def _stream_payment_lines(
@@ -423,9 +415,7 @@ def _format_pending_event(event: PendingEvent, json: bool) -> str:
         for leg in event.outcome.legs
     ]
     if not json:
-        legs_text = "; ".join(
-            "{amount} {asset} from {payer} to {payee}".format_map(leg) for leg in legs
-        )
+        legs_text = "; ".join(map(format_leg, legs))
         return f"{format_timestamp(event.time_ms)[:19]}  {event.type}  {legs_text}"
     document = {
         "type": event.type,

@@ -1,6 +1,6 @@
 """The `tallystick account` commands that show and set what one key can pay alone."""
 
-from dataclasses import asdict, replace
+from dataclasses import asdict
 from typing import Annotated
 
 import typer
@@ -27,8 +27,7 @@ def show_signing_limits(
         balance = await wallet.balance()
         return balance.threshold, await wallet.signing_limits()
 
-    options = replace(holder, account=account_id or holder.account)
-    threshold, allowances = options.run(fetch_limits, key=not options.account)
+    threshold, allowances = holder.run_for_account(fetch_limits, account_id)
     limits = [
         {name: str(value) for name, value in asdict(allowance).items()} for allowance in allowances
     ]

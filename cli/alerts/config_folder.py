@@ -132,7 +132,6 @@ def write_monitoring_config(
 
 
 def _build_http_targets(kind: str, addresses: Iterable[str]) -> Iterator[Target]:
-    """Yield a plain HTTP scrape target for each address."""
     for number, address in enumerate(addresses, start=1):
         yield Target(kind, f"{kind}-{number}" if number > 1 else kind, address)
 

@@ -15,7 +15,6 @@ def to_yaml(value: Value) -> str:
 
 
 def _render_lines(value: Value) -> Iterator[str]:
-    """Yield the lines of a value in YAML block style."""
     if isinstance(value, Mapping) and value:
         for key, item in value.items():
             if _is_inline(item):

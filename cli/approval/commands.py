@@ -42,6 +42,7 @@ from tallystick.cli.wallet_support.output import (
     format_timestamp,
     show_json,
     show_pairs,
+    show_result,
 )
 from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
 from tallystick.cli.wallet_support.submission import send_and_report
@@ -236,11 +237,8 @@ def review(
         return {"sentences": plan.sentences} | await build_replay_document(wallet, plan, days)
 
     document = reader.run(build_review, key=False)
-    if json:
-        show_json(document)
-    else:
-        lines = [*document["sentences"], *format_replay_lines(document)]
-        typer.echo("\n".join(map(escape_controls, lines)))
+    lines = [*document["sentences"], *format_replay_lines(document)]
+    show_result(json, document, *map(escape_controls, lines))
 
 
 def _has_payload_commitment(payment: Transfer | Payment | Instruction) -> bool:
@@ -259,7 +257,6 @@ def _show_approvals(series: list[Approval], wallet: Wallet, json: bool) -> None:
 
 
 def _show_approval(approval: Approval, wallet: Wallet, json: bool) -> None:
-    """Print an approval's transaction and the signatures collected so far."""
     terms = wallet.terms
     genesis = wallet.network.genesis
     fields: dict[str, Any] = transaction_to_document(approval.transaction)

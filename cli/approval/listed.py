@@ -22,8 +22,8 @@ from tallystick.cli.wallet_support.outcome_output import (
 )
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
-    EXIT_USAGE,
     Finished,
+    confirm_or_exit,
     escape_controls,
     exit_code_for_error,
     exit_with_error,
@@ -164,10 +164,8 @@ def approve(
             is_waiting = (
                 listed.waiting if isinstance(listed, ApprovalBatch) else listed.state == "waiting"
             )
-            should_ask = is_waiting and not yes and is_interactive()
-            if should_ask and not typer.confirm("Approve?", err=True):
-                typer.echo("Nothing was signed or sent.", err=True)
-                raise typer.Exit(EXIT_USAGE)
+            if is_waiting and not yes and is_interactive():
+                confirm_or_exit("Approve?")
             typer.echo()
         if isinstance(listed, ListedApproval):
             return await wallet.approve(listed, timeout_s=timeout)
@@ -255,10 +253,8 @@ def report_results(
             outcome = "awaits approval" if isinstance(result, ApprovalPending) else outcome
             reason = result.message
         else:
-            code, document = (
-                exit_code_for_outcome(result),
-                build_outcome_document(result, wallet.terms),
-            )
+            code = exit_code_for_outcome(result)
+            document = build_outcome_document(result, wallet.terms)
             outcome, reason = document["outcome"], document.get("reason") or ""
         codes.add(code)
         rows.append({"approval": approval.id, "outcome": outcome, "reason": reason})

@@ -134,7 +134,6 @@ def _report_to_json(report: ReplayReport, seconds: float) -> dict[str, object]:
 
 
 def _format_report(report: ReplayReport, seconds: float) -> Iterator[str]:
-    """Yield the lines of the text report of a replay."""
     tip = report.verified_height
     segments = report.segments
     problems = report.problems

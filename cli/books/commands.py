@@ -140,13 +140,17 @@ def rebuild(config: BooksConfigFile, as_json: Json = False) -> None:
     def show_progress(height: int, last_height: int) -> None:
         nonlocal final_height
         final_height = height
-        if sys.stderr.isatty():
-            typer.echo(f"\rblock {height:,} of {last_height:,}", nl=False, err=True)
+        _print_progress(height, last_height)
 
     seconds = run_rebuild(load_config(config), config, show_progress)
     document: dict[str, object] = {"height": final_height, "seconds": round(seconds, 1)}
     message = f"rebuilt the tables up to block {final_height:,} in {seconds:.1f} s"
     print_result(as_json, document, message)
+
+
+def _print_progress(height: int, last_height: int) -> None:
+    if sys.stderr.isatty():
+        typer.echo(f"\rblock {height:,} of {last_height:,}", nl=False, err=True)
 
 
 @books_app.command("fill-gaps")
@@ -332,15 +336,11 @@ def prove(
     """
     from tallystick.services.books.app.processes import run_proof_generation
 
-    def show_progress(height: int, last_height: int) -> None:
-        if sys.stderr.isatty():
-            typer.echo(f"\rblock {height:,} of {last_height:,}", nl=False, err=True)
-
     if bool(account) != bool(period):
         raise typer.BadParameter("specify both an account and --period, or neither")
     account_id = parse_account(account) if account else b""
     proof_count = run_proof_generation(
-        load_config(config), config, account_id, period, show_progress
+        load_config(config), config, account_id, period, _print_progress
     )
     message = f"generated {proof_count:,} proofs"
     print_result(as_json, {"proofs": proof_count}, message)

@@ -173,7 +173,6 @@ def _count_validators(members: int, operators: int) -> int:
 
 
 def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_json: bool) -> None:
-    """Print a summary of a new network and the commands that start it."""
     from tallystick.cli.bootstrap.network_init import BANK_BOOKS
 
     folder = plan.folder
@@ -367,7 +366,6 @@ def _prepare_folder(folder: Path, force: bool) -> None:
 
 
 def _remove_created_files(folder: Path) -> None:
-    """Delete the files that `init` created in `folder`, ignoring errors."""
     from tallystick.cli.bootstrap.network_init import CREATED_PATHS
 
     for name in CREATED_PATHS:

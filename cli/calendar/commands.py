@@ -250,7 +250,6 @@ async def _preview_and_send_change(
 def _describe_renewal(
     asset: str, renewal: Renewal, holidays: HolidayFile, zone: ZoneInfo
 ) -> _Preview:
-    """Return the preview of a calendar renewal, as text lines and as JSON fields."""
     first_day, last_day = renewal.period
     closed_days = [day for day in sorted(holidays.dates) if first_day <= day <= last_day]
     changes = (
@@ -285,7 +284,6 @@ def _format_dates(dates: Sequence[date]) -> str:
 
 
 def _read_holidays(texts: Sequence[str], file: Path | None, order: DateOrder) -> HolidayFile:
-    """Combine the holidays from the command line with those in `file`."""
     holidays = HolidayFile()
     if file is not None:
         content = read_size_limited_file(file, HOLIDAYS_BYTES_MAX + 1)

@@ -20,7 +20,7 @@ from tallystick.cli.change.replay import (
     build_replay_document,
     format_replay_lines,
 )
-from tallystick.cli.wallet_support.control_output import describe_control
+from tallystick.cli.wallet_support.control_output import ControlTransaction, describe_control
 from tallystick.cli.wallet_support.outcome_output import show_rejection_cause
 from tallystick.cli.wallet_support.output import EXIT_REJECTED, escape_controls, show_json
 from tallystick.cli.wallet_support.queue_output import describe_queue_change
@@ -208,14 +208,7 @@ def describe_transaction_change(
         yield from describe_bank_change(transaction, terms, NameFormatter(genesis))
     elif isinstance(transaction, kinds.ChangeMembers | kinds.ActivateSpare | kinds.LiftEpochLimit):
         yield from describe_validator_change(transaction, NameFormatter(genesis))
-    elif isinstance(
-        transaction,
-        kinds.LinkCustomer
-        | kinds.ReplaceSeed
-        | kinds.Restrict
-        | kinds.Seize
-        | kinds.SetSigningLimits,
-    ):
+    elif isinstance(transaction, ControlTransaction):
         yield from describe_control(transaction, terms)
     elif isinstance(transaction, kinds.ManageQueue | kinds.SetCalendar | kinds.ExtendDay):
         yield from describe_queue_change(transaction)

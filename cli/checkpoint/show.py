@@ -36,16 +36,9 @@ def show_checkpoint(
         path += "?form=note"
     if out is not None:
         check_writable(out)
-    client = NodeClient(
-        settings.api_host,
-        settings.api_port,
-        settings.tls_certificate,
-        token.read_text().strip(),
-    )
-    checkpoint = client.read(path)
-    if out is not None:
-        write_output(out, checkpoint)
+    checkpoint = NodeClient.from_settings(settings, token.read_text().strip()).read(path)
     if out is None:
         print_text(checkpoint.decode().removesuffix("\n"))
     else:
+        write_output(out, checkpoint)
         print_result(as_json, {"file": str(out)}, f"saved to {out}")

@@ -6,9 +6,10 @@ The source need not be trusted, because all tile data is verified.
 
 import http.client
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
-from urllib.parse import urlsplit
+from urllib.parse import SplitResult, urlsplit
 
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
@@ -28,47 +29,32 @@ def make_tile_fetcher(location: str) -> Callable[[str], bytes]:
     The function raises `Refused` if a file is missing or too large, or if the server does not
     respond.
     """
-    return (
-        _make_http_fetcher(location)
-        if location.startswith(("http://", "https://"))
-        else _make_folder_fetcher(location)
-    )
+    is_url = location.startswith(("http://", "https://"))
+    return partial(_download, urlsplit(location)) if is_url else partial(_read_file, Path(location))
 
 
-def _make_folder_fetcher(location: str) -> Callable[[str], bytes]:
-    def fetch(path: str) -> bytes:
-        try:
-            with (Path(location) / path).open("rb") as file:
-                return _check_size(path, file.read(FILE_BYTES_MAX + 1))
-        except OSError as error:
-            raise Refused(RejectReason.BAD_PROOF, f"{path}: {error.strerror}") from None
-
-    return fetch
+def _read_file(folder: Path, path: str) -> bytes:
+    try:
+        with (folder / path).open("rb") as file:
+            return _check_size(path, file.read(FILE_BYTES_MAX + 1))
+    except OSError as error:
+        raise Refused(RejectReason.BAD_PROOF, f"{path}: {error.strerror}") from None
 
 
-def _make_http_fetcher(location: str) -> Callable[[str], bytes]:
-    parts = urlsplit(location)
-    connection_class = (
-        http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
-    )
-
-    def fetch(path: str) -> bytes:
-        connection = connection_class(parts.hostname or "", parts.port, timeout=HTTP_TIMEOUT_S)
-        try:
-            connection.request("GET", f"{parts.path.rstrip('/')}/{path}")
-            response = connection.getresponse()
-            data = response.read(FILE_BYTES_MAX + 1)
-        except (OSError, http.client.HTTPException) as error:
-            raise Refused(RejectReason.BAD_PROOF, f"{path}: {error}") from None
-        finally:
-            connection.close()
-        if response.status != 200:
-            raise Refused(
-                RejectReason.BAD_PROOF, f"{path}: the server returned HTTP {response.status}"
-            )
-        return _check_size(path, data)
-
-    return fetch
+def _download(url: SplitResult, path: str) -> bytes:
+    connect = http.client.HTTPSConnection if url.scheme == "https" else http.client.HTTPConnection
+    connection = connect(url.hostname or "", url.port, timeout=HTTP_TIMEOUT_S)
+    try:
+        connection.request("GET", f"{url.path.rstrip('/')}/{path}")
+        response = connection.getresponse()
+        data = response.read(FILE_BYTES_MAX + 1)
+    except (OSError, http.client.HTTPException) as error:
+        raise Refused(RejectReason.BAD_PROOF, f"{path}: {error}") from None
+    finally:
+        connection.close()
+    if response.status != 200:
+        raise Refused(RejectReason.BAD_PROOF, f"{path}: the server returned HTTP {response.status}")
+    return _check_size(path, data)
 
 
 def _check_size(path: str, data: bytes) -> bytes:

@@ -86,7 +86,6 @@ class BankSetup:
         return [*commands, f"tallystick compliance check{option}"]
 
     async def _set_up_screening(self) -> FraudConfig:
-        """Set up screening in the books and on the ledger, and return the service's settings."""
         options = self._options
         is_new = not options.config.exists()
         if is_new:

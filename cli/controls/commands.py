@@ -14,6 +14,7 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.controls import reports as control_reports
+from tallystick.cli.controls.reports import Target
 from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.cli.wallet_support.options import Amount, Asset, Json
 from tallystick.cli.wallet_support.output import show_json
@@ -30,7 +31,6 @@ from tallystick.wallet.errors import BadFile, NotFound
 
 app = top_level_group("controls")
 
-Target = Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")]
 WholeCustomer = Annotated[
     bool, typer.Option("--customer", help="Act on the account's customer, with all its accounts.")
 ]

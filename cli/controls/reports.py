@@ -13,6 +13,7 @@ from tallystick.cli.wallet_support.options import Force, Json, Reader
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
     show_json,
+    show_result,
     show_table,
 )
 from tallystick.common.atomic_files import write_output
@@ -33,12 +34,10 @@ from tallystick.wallet.reads.controls import AccountControls
 STARTER_TEMPLATE = Path(__file__).with_name("templates") / "limits.toml"
 
 
-def show(
-    holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
-    *,
-    reader: Reader,
-    json: Json = False,
-) -> None:
+Target = Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")]
+
+
+def show(holder: Target, *, reader: Reader, json: Json = False) -> None:
     """Show an account's restrictions, customer, own rules and findings on incoming payments.
 
     The data is verified against the genesis file. It is confidential: do not show it to the
@@ -120,12 +119,7 @@ def _build_restriction_document(
     }
 
 
-def reserved(
-    holder: Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 hex digits).")],
-    *,
-    reader: Reader,
-    json: Json = False,
-) -> None:
+def reserved(holder: Target, *, reader: Reader, json: Json = False) -> None:
     """List the holds, authorizations and deals that reserve an account's funds, oldest first.
 
     The books service lists them, and each is verified against its receipt.
@@ -241,7 +235,6 @@ def rules(*, reader: Reader, json: Json = False) -> None:
 
 
 async def _fetch_policy_rules(wallet: Wallet, owner: str, prefix: str) -> list[dict[str, Any]]:
-    """Return one table row for each rule in the policies that are stored under `prefix`."""
     rows: list[dict[str, Any]] = []
     for asset in sorted(wallet.terms.exponents):
         record = await wallet.state_record(f"{prefix}/{asset}")
@@ -266,10 +259,8 @@ def starter(
         raise typer.BadParameter(f"{asset!r} is not an asset code, such as EUR")
     text = STARTER_TEMPLATE.read_text("utf-8").replace('"EUR"', f'"{asset.upper()}"')
     write_output(file, text.encode(), replace=force)
-    if json:
-        show_json({"file": str(file)})
-    else:
-        typer.echo(f"{file}: created. Edit it, then run: tallystick change {file} --dry-run")
+    message = f"{file}: created. Edit it, then run: tallystick change {file} --dry-run"
+    show_result(json, {"file": str(file)}, message)
 
 
 def gaps(*, reader: Reader, json: Json = False) -> None:

@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -15,13 +16,14 @@ from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
     EXIT_OK,
     EXIT_REJECTED,
-    EXIT_USAGE,
     Finished,
+    confirm_or_exit,
     escape_controls,
     format_timestamp,
     is_interactive,
     show_json,
     show_pairs,
+    show_result,
 )
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.text_arguments import read_text_or_file
@@ -30,7 +32,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.deal import Deal, LegTerms
-from tallystick.wallet.core.deal_status import DealStatus, PendingDeal
+from tallystick.wallet.core.deal_status import DealStatus
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent, WalletError
@@ -70,20 +72,14 @@ def new(
     deal = Deal(name, [_parse_leg(leg_spec) for leg_spec in leg], _parse_time(settle_by))
     if out is not None:
         write_output(out, f"{deal}\n".encode(), replace=force)
-    if json:
-        show_json(_build_deal_document(deal))
-    else:
-        typer.echo(str(deal))
+    show_result(json, _build_deal_document(deal), str(deal))
 
 
 @app.command()
 def show(deal: DealText, json: Json = False) -> None:
     """Show the terms of a deal, without contacting the network."""
     terms = _read_deal(deal)
-    if json:
-        show_json(_build_deal_document(terms))
-    else:
-        typer.echo(_describe_deal(terms))
+    show_result(json, _build_deal_document(terms), _describe_deal(terms))
 
 
 @app.command()
@@ -94,10 +90,8 @@ def compare(
 ) -> None:
     """Show why two sets of terms do not match. Exits with 1 if they differ."""
     differences = _read_deal(ours).differences(_read_deal(theirs))
-    if json:
-        show_json({"match": not differences, "differences": differences})
-    else:
-        typer.echo("\n".join(map(escape_controls, differences)) or "the terms match")
+    text = "\n".join(map(escape_controls, differences)) or "the terms match"
+    show_result(json, {"match": not differences, "differences": differences}, text)
     raise Finished(EXIT_REJECTED if differences else EXIT_OK)
 
 
@@ -126,9 +120,7 @@ def commit(
         can_skip_prompt = json or yes or payer.approvals
         if not can_skip_prompt and is_interactive():
             typer.echo(_describe_deal(terms), err=True)
-            if not typer.confirm(f"Commit as {wallet.account.hex()}?", err=True):
-                typer.echo("Nothing was signed or sent.", err=True)
-                raise typer.Exit(EXIT_USAGE)
+            confirm_or_exit(f"Commit as {wallet.account.hex()}?")
         outcome = await wallet.commit(terms, again=again, timeout_s=timeout)
         if getattr(outcome, "reason", None) is RejectReason.TERMS_DIFFER:
             with suppress(WalletError):  # The outcome's own advice names `deal status`.
@@ -179,7 +171,7 @@ def status(
     async def fetch_status(wallet: Wallet) -> tuple[DealStatus, Terms]:
         return await wallet.deal_status(_read_deal(deal), timeout_s=timeout), wallet.terms
 
-    deal_status, terms = holder.run(fetch_status, key=not holder.account)
+    deal_status, terms = holder.run_for_account(fetch_status)
     if json:
         outcome = deal_status.outcome
         document = {
@@ -215,10 +207,7 @@ def list_(
     terms with your own records.
     """
 
-    async def fetch_pending_deals(wallet: Wallet) -> list[PendingDeal]:
-        return await wallet.pending_deals(awaiting_me=awaiting_me)
-
-    pending_deals = holder.run(fetch_pending_deals, key=not holder.account)
+    pending_deals = holder.run_for_account(partial(Wallet.pending_deals, awaiting_me=awaiting_me))
     if json:
         deals = [
             _build_deal_document(entry.deal)

@@ -87,7 +87,6 @@ def diagnose_bank_access(network_path: Path, token_file: Path) -> list[Finding]:
 
 
 async def _check_server_confidentiality(wallet: Wallet) -> list[Finding]:
-    """Check that no node or full books service shows other banks' data to the wallet's token."""
     network = wallet.network
     bank = parse_token_bank(await wallet.endpoints.credentials.get_bearer_token())
     if bank is None:

@@ -123,7 +123,6 @@ def _check_file_system(folder: Path) -> Finding:
 
 
 def _parse_mount_options(device: int, mounts: str) -> list[str]:
-    """Return the options of all mounts of a device."""
     device_id = f"{os.major(device)}:{os.minor(device)}"
     options: list[str] = []
     for line in mounts.splitlines():

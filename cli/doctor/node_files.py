@@ -57,7 +57,6 @@ def find_listening_process(port: int, proc: Path = Path("/proc")) -> str:
 
 
 def _find_socket_inodes(port: int, proc: Path) -> set[str]:
-    """Return the inodes of the sockets that listen on `port`."""
     inodes = set()
     for table in ("tcp", "tcp6"):
         try:
@@ -188,7 +187,6 @@ def _get_user_name(uid: int) -> str:
 
 
 def _node_check_to_findings(settings: NodeConfig, result: NodeCheckResult) -> Iterator[Finding]:
-    """Convert the result of `node check` into findings, naming the process that occupies a port."""
     addresses = [(settings.peer_host, settings.peer_port), (settings.api_host, settings.api_port)]
     ports_by_prefix = {
         f"cannot listen on {HostPort(host, port)}:": port for host, port in addresses
@@ -213,7 +211,6 @@ def _node_check_to_findings(settings: NodeConfig, result: NodeCheckResult) -> It
 
 
 def _check_readiness(settings: NodeConfig) -> Finding:
-    """Query the running node's `/readyz` endpoint and return the result as a finding."""
     try:
         response = query_node(settings, "/readyz", None)
     except (OSError, ValueError, HTTPException) as error:

@@ -57,7 +57,6 @@ class _PeerResponse:
 
 
 def _check_peer(node_id: NodeId, identity: Identity, precision_ms: int, peer: Peer) -> Finding:
-    """Connect to one peer and return the finding."""
     subject = f"peer {peer.name}"
     address = str(HostPort(peer.host, peer.port))
     try:
@@ -86,7 +85,6 @@ def _probe_peer(identity: Identity, peer: Peer) -> _PeerResponse:
 
 
 def _explain_connection_failure(subject: str, address: str, error: Exception) -> Finding:
-    """Return a finding that explains a failed connection to a peer."""
     match error:
         case OperationalError():
             return unchecked_finding(subject, str(error))

@@ -29,11 +29,6 @@ from tallystick.wallet.errors import Untrusted
 app = top_level_group("evidence")
 
 
-@app.callback()
-def _evidence_group() -> None:
-    """List and verify evidence of double-signing by validators."""
-
-
 @app.command()
 def verify(
     file: Annotated[Path, typer.Argument(help="Evidence file.")],

@@ -190,7 +190,6 @@ def localize_endpoint(endpoint: Endpoint) -> Endpoint:
 def _write_tokens(
     folder: PartyFolder, descriptor: PartyDescriptor, invitation: Invitation, now_ms: int
 ) -> None:
-    """Issue the access tokens that the party's roles need, and write them to its folder."""
     genesis = invitation.parse_genesis()
     # An operator uses only its own validator, so it needs proofs instead of f+1 signatures.
     is_operator = invitation.confidential and descriptor.validator is not None

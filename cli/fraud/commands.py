@@ -17,7 +17,6 @@ from tallystick.cli.fraud.support import (
     Config,
     Keystore,
     PasswordFile,
-    load_settings,
     load_signer,
     query_books,
     share_directories,
@@ -31,7 +30,7 @@ from tallystick.services.books.compliance.fraud_alerts.queries import (
 )
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.store.fraud_tables import Health
-from tallystick.services.fraud.config import FraudConfig, load_feature_settings
+from tallystick.services.fraud.config import FraudConfig, load_config, load_feature_settings
 from tallystick.services.fraud.history.examples import build_history_examples
 from tallystick.services.fraud.history.reader import HistoryOptions, parse_start_time, read_history
 from tallystick.services.fraud.ledger_examples import load_ledger_examples
@@ -104,7 +103,7 @@ def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
             f"fraud runs; status at {address}/readyz",
         )
 
-    settings = load_settings(config)
+    settings = load_config(config)
     signer = None
     if settings.keystore is not None:
         signer = load_signer(settings.keystore, settings.password_file)
@@ -145,7 +144,7 @@ def train(
     )
 
     files.require_history(history, before=before, no_synthetic=no_synthetic)
-    settings = share_directories(load_settings(config))
+    settings = share_directories(load_config(config))
     signer = load_signer(keystore, password_file)
     # Training is slow, so check first that its result can be signed and recorded.
     check_signer(settings.keys, name, signer)
@@ -228,7 +227,7 @@ def evaluate(
     from tallystick.services.fraud.models.model_store import load_model
 
     files.require_history(history, since=since, alerts=alerts != 0.5)
-    settings = share_directories(load_settings(config))
+    settings = share_directories(load_config(config))
     loaded_model = load_model(settings.models, _resolve_model_name(settings, model))
     if history is not None:
         payments = read_history(history, options, load_feature_settings(settings))
@@ -272,7 +271,7 @@ def rollback(
 @fraud_app.command("models")
 def models(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """Show the active model and any model that is awaiting approval."""
-    settings = share_directories(load_settings(config))
+    settings = share_directories(load_config(config))
     state = read_approval_state(settings.models, settings.keys, settings.trusted_until)
     last_decision = (
         f"last decision: {state.last}"
@@ -291,7 +290,7 @@ def status(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """
 
     report = query_books(
-        load_settings(config), lambda books: books.database.read(read_last_health_report)
+        load_config(config), lambda books: books.database.read(read_last_health_report)
     )
     if report is None:
         fail(
@@ -315,7 +314,7 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """
     from tallystick.services.fraud.replay import make_model_loader, replay_scores
 
-    settings = share_directories(load_settings(config))
+    settings = share_directories(load_config(config))
     model_loader = make_model_loader(settings.models)
     log = query_books(
         settings, lambda books: books.database.read(load_settings_log, settings.settings_log)
@@ -374,10 +373,9 @@ def _record_decision(
     password_file: Path | None,
     as_json: bool,
 ) -> None:
-    """Sign and record the approval or rollback of a model, and print the new state."""
     from tallystick.services.fraud.models.model_store import load_model
 
-    settings = share_directories(load_settings(config))
+    settings = share_directories(load_config(config))
     if kind == "approved":
         model = _resolve_model_name(settings, model)
         load_model(settings.models, model)  # never approve a model that cannot be loaded

@@ -113,7 +113,7 @@ def backtest(
     history: fraud_history.History = None,
     own_bank: Annotated[
         str,
-        typer.Option(help="Your bank's name or BIC in the file.", rich_help_panel="History file"),
+        typer.Option(help="Your bank's name or BIC in the file."),
     ] = "",
     *,
     options: fraud_history.FileOptions,
@@ -219,7 +219,6 @@ def status(config: Config = DEFAULT_CONFIG, bank: Bank = None, as_json: Json = F
 
 
 def _print_status(as_json: bool, store: RuleStore, *advice: str) -> None:
-    """Print a bank's active and proposed monitoring rules, followed by `advice`."""
     approval = store.read_state()
     document: dict[str, object] = {"bank": store.bank, "last": approval.last}
     lines = [] if approval.active else [f"Bank {store.bank} has no active monitoring rules."]

@@ -2,15 +2,14 @@
 
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
-from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated, Literal, TypeVar
 
 import msgspec
 import typer
 
 from tallystick.cli.command_groups import command_group
-from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, load_settings, query_books
+from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, query_books
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
@@ -24,7 +23,7 @@ from tallystick.services.books.compliance.screening.hits import set_dual_approva
 from tallystick.services.books.compliance.screening.lists import ListVersion, list_versions
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.fraud.config import FraudConfig, load_config
 from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
 from tallystick.services.fraud.screening.coverage import describe_coverage_gaps
 from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
@@ -49,13 +48,7 @@ Threshold = Annotated[
 ]
 
 
-class ListFormat(StrEnum):
-    """The formats in which lists are published."""
-
-    OFAC_SDN = "ofac-sdn"
-    OFAC_CONSOLIDATED = "ofac-consolidated"
-    UN = "un"
-    OPENSANCTIONS = "opensanctions"
+ListFormat = Literal["ofac-sdn", "ofac-consolidated", "un", "opensanctions"]
 
 
 @screening_app.command("import")
@@ -80,7 +73,7 @@ def import_(
     """Import a sanctions list. The fraud service then screens pending payments and the whole
     directory again. `status` shows when the list is in force.
     """
-    if list_format is ListFormat.OPENSANCTIONS and not name:
+    if list_format == "opensanctions" and not name:
         fail("OpenSanctions publishes many lists; name this one, for example --name eu")
 
     if " " in name.strip():
@@ -90,7 +83,7 @@ def import_(
         books: Books, bank_id: int, _: FraudConfig
     ) -> tuple[ListVersion, bool, tuple[str, ...]]:
         parsed_list = READERS[list_format](path)
-        list_name = name.strip().lower() or list_format.value
+        list_name = name.strip().lower() or list_format
         version, is_new = await books.database.write_durably(
             import_list, bank_id, list_name, parsed_list, unix_ms(), force=force
         )
@@ -388,7 +381,7 @@ def _run_for_bank(
         return await operation(books, bank_id, settings)
 
     try:
-        settings = load_settings(config)
+        settings = load_config(config)
         return query_books(settings, run_checked)
     except (OSError, OperationalError) as error:
         fail(". ".join(filter(None, (format_error(error), consequence))))

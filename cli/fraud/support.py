@@ -10,7 +10,7 @@ import typer
 from tallystick.common.key_source import KeySource, parse_key_argument, parse_key_source
 from tallystick.network.wire.errors import OperationalError, Refused
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
+from tallystick.services.fraud.config import FraudConfig, open_books_database
 from tallystick.services.fraud.shared_files import LogConflict, synchronize_directories
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import ExternalSigner, open_signer
@@ -53,10 +53,6 @@ def query_books(settings: FraudConfig, query: Callable[[Books], Awaitable[T]]) -
             await books.database.close()
 
     return asyncio.run(run_query())
-
-
-def load_settings(path: Path) -> FraudConfig:
-    return load_config(path)
 
 
 def share_directories(settings: FraudConfig, changed: Path | None = None) -> FraudConfig:

@@ -4,7 +4,7 @@ They use the books service's API with the officer's own token, so the permission
 are those of the case pages.
 """
 
-from typing import Annotated, Final, NamedTuple
+from typing import Annotated, Final
 
 import typer
 
@@ -17,6 +17,7 @@ from tallystick.cli.wallet_support.output import (
     format_timestamp,
     show_json,
     show_pairs,
+    show_result,
     show_table,
 )
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
@@ -54,13 +55,6 @@ Reference = Annotated[
         help="The payment's reference, as `hits show` prints it, if the hit has several.",
     ),
 ]
-
-
-class _Decision(NamedTuple):
-    state: HitState
-    reason: str
-    reverse: bool
-    no_freeze_reason: str | None = None
 
 
 @app.command("list")
@@ -140,7 +134,7 @@ def clear(
 
     This needs an officer's own token. Your bank may require a second officer to run it too.
     """
-    _decide_hit(reader, (case, hit), _Decision("cleared", reason, reverse), json)
+    _decide_hit(reader, case, hit, "cleared", reason, reverse=reverse, json=json)
 
 
 @app.command()
@@ -160,7 +154,7 @@ def confirm(
     freezes a customer.
     """
     _decide_hit(
-        reader, (case, hit), _Decision("confirmed", reason, reverse, no_freeze_reason), json
+        reader, case, hit, "confirmed", reason, no_freeze_reason, reverse=reverse, json=json
     )
 
 
@@ -222,10 +216,7 @@ def _decide_payment(
         payment = reader.run(submit_decision, key=False)
     except DecisionUnknown as error:
         exit_with_error(error, json, EXIT_NOT_FINAL)
-    if json:
-        show_json(payment)
-    else:
-        typer.echo(escape_controls(_describe_payment(payment)))
+    show_result(json, payment, escape_controls(_describe_payment(payment)))
 
 
 def _find_payment(hit: ScreeningHit, reference: str) -> StoppedPayment:
@@ -258,15 +249,18 @@ def _describe_payment(payment: StoppedPayment) -> str:
 
 def _decide_hit(
     reader: WalletOptions,
-    case_and_hit: tuple[int, str],
-    decision: _Decision,
+    case: int,
+    hit_id: str,
+    state: HitState,
+    reason: str,
+    no_freeze_reason: str | None = None,
+    *,
+    reverse: bool,
     json: bool,
 ) -> None:
-    """Clear or confirm a screening hit, and print what follows from the decision."""
-    state, reason, reverse, no_freeze_reason = decision
 
     async def submit_decision(wallet: Wallet) -> ScreeningHit:
-        target = await _find_hit(wallet, *case_and_hit)
+        target = await _find_hit(wallet, case, hit_id)
         hits = wallet.books.hits
         if target.state not in ("open", state) and not reverse:
             raise BadFile(

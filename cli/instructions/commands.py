@@ -142,7 +142,7 @@ def authorizations(*, holder: Holder, json: Json = False) -> None:
 
     Each is verified against its receipt.
     """
-    open_authorizations = holder.run(Wallet.authorizations, key=not holder.account)
+    open_authorizations = holder.run_for_account(Wallet.authorizations)
     documents = [build_authorization_document(entry) for entry in open_authorizations]
     if json:
         show_json({"authorizations": documents})

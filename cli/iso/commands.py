@@ -30,11 +30,6 @@ CHUNK_BYTES = 1024 * 1024
 app = top_level_group("iso")
 
 
-@app.callback()
-def _iso_group() -> None:
-    pass
-
-
 @app.command()
 def check(
     files: Annotated[
@@ -103,7 +98,6 @@ def _read_chunks(file: Path) -> Iterator[bytes]:
 
 
 def _validate_file(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
-    """Validate one file and return the result as a JSON object."""
     result: dict[str, Any] = {
         "file": str(file),
         "taken": False,
@@ -147,7 +141,6 @@ def _build_message_document(message: Message, schemas: "Schemas | None") -> dict
 
 
 def _show_validation_result(document: dict[str, Any]) -> None:
-    """Print one file's validation result as text."""
     if document["error"]:
         status = "cannot be read" if document["missing"] else _format_acceptance(is_accepted=False)
         typer.echo(f"{escape_controls(document['file'])} {status}")

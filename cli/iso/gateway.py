@@ -1,13 +1,27 @@
-"""The commands that run the ISO 20022 gateway, submit messages to it and fetch its outbox."""
+"""The `tallystick iso` commands for the gateway: run it, submit and fetch messages, exchange
+descriptors, and prove and trace payments.
+"""
 
+from collections.abc import Awaitable, Callable
+from datetime import UTC, datetime
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import typer
 
 from tallystick.cli.extras import BOOKS
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import CommandError, print_result, print_text
+from tallystick.cli.wallet_support.options import PasswordFile
+from tallystick.cli.wallet_support.output import escape_controls, report_errors
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+
+if TYPE_CHECKING:
+    from tallystick.services.iso.commands import GatewayAdmin
+
+T = TypeVar("T")
 
 EXIT_REJECTED: Final = 1
 EXIT_PENDING: Final = 3
@@ -80,3 +94,177 @@ def fetch_messages(
 
     files = [str(file) for file in download_outbox(load_config(config), token, folder, wait)]
     print_result(as_json, {"files": files}, "\n".join(files) or "the outbox is empty")
+
+
+def create_gateway_descriptor(
+    config: Config,
+    address: Annotated[
+        str,
+        typer.Option(
+            metavar="URL",
+            help="URL at which other banks' gateways reach this one: https://HOST:PORT (default: "
+            "the URL in the current descriptor).",
+        ),
+    ] = "",
+    new_keys: Annotated[
+        bool,
+        typer.Option(
+            "--new-keys",
+            help="Generate new keys. The old ones are kept to decrypt incoming messages.",
+        ),
+    ] = False,
+    add_to: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="Add your signature to a descriptor that a colleague created, if the bank "
+            "requires several signatures.",
+        ),
+    ] = None,
+    root_key: Annotated[
+        str | None,
+        typer.Option(
+            metavar="KEY",
+            help="Key of the bank's root account: a keystore file, pkcs11: URI or command. "
+            "Defaults to the gateway's own key.",
+        ),
+    ] = None,
+    password_file: PasswordFile = None,
+    as_json: Json = False,
+) -> None:
+    """Create the descriptor file (card) that introduces this gateway to other banks, signed with
+    the bank's root key. The gateway descriptor contains no secrets. Send it to the other banks.
+    """
+
+    with report_errors(as_json):
+        options = WalletOptions(Path(), keystore=root_key, password_file=password_file)
+        signer = None if root_key is None else options.load_signer()
+
+    async def create_descriptor(admin: "GatewayAdmin") -> tuple[GatewayDescriptor, Path, int]:
+        return await admin.create_descriptor(
+            address, new_keys=new_keys, add_to=add_to, signer=signer
+        )
+
+    descriptor, file, missing_signatures = _run_with_gateway(config, create_descriptor)
+    if missing_signatures:
+        lines = [
+            f"{file} needs {missing_signatures} more signatures from the bank's root account.",
+            f"Ask another key holder to run: tallystick iso descriptor --add-to {file}",
+        ]
+    else:
+        lines = [
+            f"{file} is the descriptor of bank {descriptor.bank}'s gateway at {descriptor.url}.",
+            "Send it to the other banks. Each of them runs: tallystick iso trust FILE",
+        ]
+    print_result(
+        as_json,
+        _descriptor_to_json(descriptor) | {"file": str(file), "missing": missing_signatures},
+        *lines,
+    )
+
+
+def trust_gateway(
+    config: Config,
+    file: Annotated[
+        Path | None,
+        typer.Argument(
+            metavar="[FILE]",
+            help="Another bank's gateway descriptor. If omitted, list the trusted gateways.",
+        ),
+    ] = None,
+    as_json: Json = False,
+) -> None:
+    """Trust another bank's gateway, so that this gateway can send messages to it. The descriptor
+    must be signed by that bank's root account.
+    """
+
+    async def trust_or_list(admin: "GatewayAdmin") -> list[tuple[GatewayDescriptor, str]]:
+        return await admin.known() if file is None else [await admin.trust_descriptor(file)]
+
+    gateways = _run_with_gateway(config, trust_or_list)
+    lines = [
+        f"bank {descriptor.bank}, {name}: {descriptor.url}, "
+        f"descriptor dated {_format_descriptor_date(descriptor)}"
+        for descriptor, name in gateways
+    ]
+    if file is not None:
+        lines = [f"Now trusting {lines[0]}."]
+    documents = [_descriptor_to_json(descriptor) | {"name": name} for descriptor, name in gateways]
+    print_result(
+        as_json, {"cards": documents}, *(lines or ["No other bank's gateway is trusted yet."])
+    )
+
+
+def prove_message(
+    config: Config,
+    payment: Annotated[str, typer.Argument(help="The payment's id: 64 hex digits or a UETR.")],
+    out: Annotated[Path, typer.Option("--out", "-o", help="Output file.")],
+    as_json: Json = False,
+) -> None:
+    """Write a proof that links a settled payment to its ISO 20022 message. The payer's bank or the
+    payee's bank can create the proof, and a third party can check it offline with `tallystick
+    receipt verify`.
+
+    The file contains the whole message, including names and accounts.
+    """
+
+    _run_with_gateway(config, lambda admin: admin.write_message_proof(payment, out))
+    print_result(
+        as_json,
+        {"file": str(out)},
+        f"Wrote the proof of this payment's message to {out}. Verify it with: tallystick "
+        f"receipt verify {out}",
+    )
+
+
+def trace_payment(
+    uetr: Annotated[str, typer.Argument(help="The UETR, or a TxId, end-to-end id or ledger id.")],
+    config: Config,
+    as_json: Json = False,
+) -> None:
+    """Print the steps of an outgoing or incoming payment, with the time of each in UTC.
+
+    Reads only the bank's database, so the gateway need not be running. Shows no screening results.
+    """
+    traces = _run_with_gateway(config, lambda admin: admin.trace_payments(uetr.strip()))
+    if not traces:
+        advice = "If its whole file was rejected, it is only in the gateway's log"
+        raise CommandError("NOT_FOUND", f"the bank's database has no such payment. {advice}")
+    documents, lines = [], []
+    for trace in traces:
+        message_type, own_uetr, attempt = parse_uetr_id(trace.id) or ("payment", None, 1)
+        lines += ["", f"{trace.direction} {message_type} {own_uetr or uetr}, attempt {attempt}"]
+        steps = []
+        for kind, time_ms, title, detail, _ in trace.steps:
+            time = None if time_ms is None else _format_time(time_ms)
+            steps.append({"kind": kind, "time": time, "title": title, "detail": detail})
+            lines.append(escape_controls(f"  {time or '':24}  {title}. {detail}").rstrip())
+        lines += [f"  Waiting for {trace.waiting_for}."] if trace.waiting_for else []
+        parts = {"uetr": own_uetr, "type": message_type, "attempt": attempt}
+        documents.append({**trace._asdict(), "id": trace.id.hex(), **parts, "steps": steps})
+    print_result(as_json, {"payments": documents}, *lines[1:])
+
+
+def _format_time(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(time_ms // 1000, UTC):%Y-%m-%dT%H:%M:%S}.{time_ms % 1000:03}Z"
+
+
+def _run_with_gateway(config: Path, operation: "Callable[[GatewayAdmin], Awaitable[T]]") -> T:
+    import asyncio
+
+    from tallystick.services.iso.commands import open_gateway_admin
+    from tallystick.services.iso.config import load_config
+
+    async def run() -> T:
+        async with open_gateway_admin(load_config(config)) as admin:
+            return await operation(admin)
+
+    return asyncio.run(run())
+
+
+def _descriptor_to_json(descriptor: GatewayDescriptor) -> dict[str, object]:
+    return {"bank": descriptor.bank, "address": descriptor.url, "made_ms": descriptor.made_ms}
+
+
+def _format_descriptor_date(descriptor: GatewayDescriptor) -> str:
+    return datetime.fromtimestamp(descriptor.made_ms / 1000, UTC).strftime("%Y-%m-%d %H:%MZ")

@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.extras import BOOKS
-from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.options import BooksConfigFile, Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.network.iso20022.field_formats import FORMATS
 from tallystick.network.iso20022.identifier_codes import find_bic_error, parse_free_form_bic
@@ -18,7 +18,7 @@ KINDS = ("camt.052", "camt.053", "camt.054")
 
 
 def report(
-    config: Annotated[Path, typer.Option("--config", help="Path to books.toml.")],
+    config: BooksConfigFile,
     account: Annotated[
         str,
         typer.Option(help="Account id as 40 hex digits, or bank and account number such as 2-17."),

@@ -99,9 +99,7 @@ def write_backup(
             access_token = token.read_text().strip()
         except OSError as error:
             raise OperationalError(f"{token}: {error.strerror}") from None
-        client = NodeClient(
-            settings.api_host, settings.api_port, settings.tls_certificate, access_token
-        )
+        client = NodeClient.from_settings(settings, access_token)
         writer = open_writer()
         for rows in client.stream_backup_rows():
             writer.add(rows)

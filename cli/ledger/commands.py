@@ -256,12 +256,7 @@ def export(
                 f"{added_count} lines added to {tiles / 'checkpoint'}",
             )
             return
-        client = NodeClient(
-            settings.api_host,
-            settings.api_port,
-            settings.tls_certificate,
-            token.read_text().strip(),
-        )
+        client = NodeClient.from_settings(settings, token.read_text().strip())
         result = export_tiles(tiles, client, genesis_from_json(settings.genesis.read_bytes()))
     except (OSError, OperationalError) as error:
         fail(str(error))

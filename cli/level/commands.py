@@ -36,6 +36,7 @@ from tallystick.cli.wallet_support.output import (
     exit_with_error,
     format_timestamp,
     show_json,
+    show_result,
     show_table,
 )
 from tallystick.cli.wallet_support.submission import Sending
@@ -44,7 +45,6 @@ from tallystick.network.wire.client_level import CLIENT_LEVEL
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES, Readiness
-from tallystick.wallet.reads.outdated_clients import OutdatedClients
 from tallystick.wallet.reads.protocol_level import NetworkLevel, NodeLevel
 
 app = command_group("Show and upgrade the network's protocol level.")
@@ -155,15 +155,11 @@ def clients(
     with 5 if no server lists its clients.
     """
 
-    async def fetch_outdated_clients(wallet: Wallet) -> OutdatedClients:
-        return await wallet.list_outdated_clients(level or CLIENT_LEVEL)
-
-    report = reader.run(fetch_outdated_clients, key=False)
+    report = reader.run(
+        lambda wallet: wallet.list_outdated_clients(level or CLIENT_LEVEL), key=False
+    )
     genesis = reader.create_wallet(key=False).network.genesis
-    if json:
-        show_json(build_clients_document(report, genesis))
-    else:
-        typer.echo("\n".join(describe_clients(report, genesis)))
+    show_result(json, build_clients_document(report, genesis), *describe_clients(report, genesis))
     if report.since_ms is None:
         raise Finished(EXIT_UNREACHABLE)
     raise Finished(EXIT_REJECTED if report.clients else EXIT_OK)
@@ -229,7 +225,6 @@ def _build_readiness_document(readiness: Readiness, names: dict[int, str]) -> di
 
 
 def _print_saved_signatures(levels: list[Readiness], names: dict[int, str], file: Path) -> None:
-    """Print which validators' signatures a bank saved for the governor."""
     for readiness in levels:
         _print_signers(readiness, names)
         if not readiness.ready:
@@ -307,9 +302,6 @@ def _print_level(network: NetworkLevel) -> None:
 
 
 def _print_next_level(network: NetworkLevel, level: int) -> None:
-    """Print the features that a protocol level adds, and whether enough validators support it for
-    an upgrade.
-    """
     typer.echo(f"\nlevel {level} adds:")
     unknown_features = ("unknown to this release; see the release notes of the newer one",)
     for feature in LEVEL_FEATURES.get(level, unknown_features):

@@ -1,5 +1,5 @@
-"""The `tallystick node` commands run, check, status, hand-over, prepare-spare and make-keys, and
-`tallystick observer run`.
+"""The `tallystick node` commands run, check, status, reload, hand-over, prepare-spare and
+make-keys, and `tallystick observer run`.
 """
 
 import atexit
@@ -24,6 +24,7 @@ from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.address import HostPort
 from tallystick.network.wire.errors import OperationalError
 from tallystick.node.config import NodeConfig
+from tallystick.node.storage.control_requests import send_control_request
 from tallystick.server.process.log_writer import LogOutput, detach_output
 
 if TYPE_CHECKING:
@@ -184,7 +185,6 @@ def run_observer(config: Config, join: Join = False, as_json: Json = False) -> N
 def _run_node(
     compose: Callable[[NodeConfig], "Composed"], path: Path, join: bool, as_json: bool
 ) -> None:
-    """Run the validator or observer that `compose` builds, and exit with its exit code."""
     from tallystick.server.process.log_setup import LOG, configure_logging
     from tallystick.server.process.supervisor import run_process
     from tallystick.server.process.trace_export import export_traces
@@ -311,3 +311,21 @@ def _fail_unreachable(settings: NodeConfig, error: Exception) -> NoReturn:
         f"{error}. "
         "Is it running? If it halted, `tallystick why-stalled` shows why"
     )
+
+
+def reload(config: Config, as_json: Json = False) -> None:
+    """Make a running node reload node.toml, and print the changes.
+
+    This has the same effect as SIGHUP, and works from any container that mounts the data folder.
+    """
+    settings = load_node_settings(config, files=False)
+    result = send_control_request(settings.data, "reload")
+    if result is None:
+        fail(f"no node is running on {settings.data}; it will read {config} when it starts")
+    labels = {
+        "taken_over": "applied",
+        "needs_a_restart": "needs a restart",
+        "misconfigured": "error",
+    }
+    lines = [f"  {label}: {item}" for key, label in labels.items() for item in result[key]]
+    print_result(as_json, result, f"{settings.name} has reloaded its configuration.", *lines)

@@ -141,9 +141,6 @@ def _iter_file_checks(settings: NodeConfig) -> Iterator[Callable[[], object]]:
 
 
 def _check_node_id(settings: NodeConfig) -> None:
-    """Check that the genesis document loads and, for a validator, that the configured node id is
-    consistent with it.
-    """
     genesis = load_genesis(settings)
     if settings.role == "member":
         check_node_id(settings, genesis)

@@ -76,7 +76,6 @@ def list_evidence(
 
 
 def _fetch_all_evidence(settings: NodeConfig, bearer: str) -> list[object]:
-    """Fetch all pages of evidence from the node."""
     documents: list[object] = []
     while True:
         try:
@@ -104,7 +103,6 @@ def _format_stall_report(name: str, report: dict[str, Any]) -> list[str]:
 
 
 def _format_member(member: dict[str, Any]) -> str:
-    """Format a validator's name, id and connection state."""
     label = f"{member['name']} ({member['id']})"
     if member["up"] is None:
         return f"{label}, which is this node"

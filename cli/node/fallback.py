@@ -7,7 +7,7 @@ import msgspec
 import typer
 
 from tallystick.cli.wallet_support.options import Json, Reader
-from tallystick.cli.wallet_support.output import show_json
+from tallystick.cli.wallet_support.output import show_result
 from tallystick.common.atomic_files import write_output
 from tallystick.contracts.state import MEMBERSHIP
 from tallystick.wallet.client import Wallet
@@ -41,10 +41,8 @@ def set_fallback(
     document["fallbacks"] = others + msgspec.to_builtins(entries)
     write_output(path, dumps(document, indent=2).encode() + b"\n")
     names = [entry["name"] for entry in document["fallbacks"]]
-    if json:
-        show_json({"fallbacks": names})
-    else:
-        typer.echo(f"Fallback validators in {path}: {', '.join(names) or 'none'}")
+    message = f"Fallback validators in {path}: {', '.join(names) or 'none'}"
+    show_result(json, {"fallbacks": names}, message)
 
 
 async def _connect(wallet: Wallet, name: str, url: str) -> FallbackEntry:

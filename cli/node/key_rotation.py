@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import typer
 
 from tallystick.cli.operator_support.options import Config, load_node_settings
-from tallystick.cli.wallet_support.output import show_json
+from tallystick.cli.wallet_support.output import show_result
 from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
 from tallystick.cli.wallet_support.submission import Sender, Sending, send_and_report
 from tallystick.contracts.protocol_levels import LEVELS
@@ -87,14 +87,12 @@ class _Rotation:
                     return outcome
         entry, epoch = await self._wait_for_new_key()
         self._files.install_staged_keys()
-        if self._sender.json:
-            show_json({"member": entry.id, "epoch": epoch, "vote_key": entry.vote_key.hex()})
-        else:
-            typer.echo(
-                f"Validator {entry.id} votes with the key {entry.vote_key.hex()} in epoch {epoch}.\n"
-                "The old keys are destroyed. Back up the new ones, and delete your copies of the "
-                "old ones."
-            )
+        show_result(
+            self._sender.json,
+            {"member": entry.id, "epoch": epoch, "vote_key": entry.vote_key.hex()},
+            f"Validator {entry.id} votes with the key {entry.vote_key.hex()} in epoch {epoch}.",
+            "The old keys are destroyed. Back up the new ones, and delete your copies of the old ones.",
+        )
         raise typer.Exit
 
     async def _fetch_validator_entry(self) -> tuple[MemberEntry, int, bool]:

@@ -158,7 +158,6 @@ def guard_new_folders(*folders: Path) -> Iterator[None]:
 
 
 def _clear_directory(folder: Path) -> None:
-    """Delete the files that a failed `prepare` wrote to a previously empty directory."""
     with suppress(OSError):
         for path in list_user_entries(folder):
             if path.is_dir():

@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 from tallystick.common.address import HostPort
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.errors import OperationalError
+from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.backup_segments import BackupStreamDecoder, Row
 
 TIMEOUT_S = 30.0
@@ -31,6 +32,10 @@ class NodeClient:
     port: int
     certificate: Path
     token: str
+
+    @classmethod
+    def from_settings(cls, settings: NodeConfig, token: str) -> "NodeClient":
+        return cls(settings.api_host, settings.api_port, settings.tls_certificate, token)
 
     @classmethod
     def from_url(cls, url: str, certificate: Path, token: str) -> "NodeClient":

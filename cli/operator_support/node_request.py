@@ -1,5 +1,6 @@
 """Helpers for commands that send a request to the running node described by a node.toml."""
 
+import asyncio
 import json
 from collections.abc import Mapping
 from pathlib import Path
@@ -17,18 +18,12 @@ def read_bearer_token(path: Path) -> str:
     from the identity provider. Exit with an error on failure.
     """
     if path.suffix == ".toml":
-        return _fetch_app_token(path)
+        return asyncio.run(AppToken.load(path).current())
     try:
         return path.read_text("utf-8").strip()
     except (OSError, UnicodeDecodeError) as error:
         reason = getattr(error, "strerror", None) or "not a text file"
         fail(f"cannot read token file {path}: {reason}")
-
-
-def _fetch_app_token(path: Path) -> str:
-    import asyncio
-
-    return asyncio.run(AppToken.load(path).current())
 
 
 def exit_with_node_error(settings: NodeConfig, response: Mapping[str, object]) -> NoReturn:

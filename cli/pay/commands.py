@@ -12,7 +12,8 @@ import typer
 
 from tallystick.cli.pay.payment_file.command import pay_file, preview_file
 from tallystick.cli.pay.payment_file.journal import Journal
-from tallystick.cli.pay.payment_file.options import FileJob, FileOptions
+from tallystick.cli.pay.payment_file.options import FileOptions
+from tallystick.cli.pay.reference_upload import upload_references
 from tallystick.cli.wallet_support.bank_payee import resolve_creditor
 from tallystick.cli.wallet_support.options import (
     TIMEOUT_S,
@@ -23,7 +24,7 @@ from tallystick.cli.wallet_support.options import (
     ReviewDays,
     Timeout,
 )
-from tallystick.cli.wallet_support.output import EXIT_USAGE, is_interactive
+from tallystick.cli.wallet_support.output import confirm_or_exit, is_interactive
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import (
     Sender,
@@ -139,7 +140,7 @@ def pay(
         job = replace(
             job, valid_for_s=valid_for, timeout_s=timeout, allow_hold=allow_hold, again=again
         )
-        _pay_file(payer, job, json)
+        (preview_file if job.dry_run else pay_file)(payer, job, json)
         return
     if _is_payment_request(creditor, asset):
         if asset or keep or valid_for or wait != "final":
@@ -184,8 +185,6 @@ def pay(
 
 
 async def _save_reference(wallet: Wallet, reference: Reference, id_: str) -> None:
-    from tallystick.cli.pay.reference_upload import upload_references
-
     await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
 
 
@@ -226,15 +225,14 @@ def _pay_request(
         payment_id = id_or_random(id_) if request.several else id_
         SENT_RECORD.rerun_hint = rerun_hint(payment_id if request.several else "")
         if not json:
-            bank_name = _find_payee_bank_name(request, wallet)
+            bank_name = wallet.banks.name_of(request.badge.bank)
             payee = f"to {request.name} ({bank_name}), for {request.reference}"
             for line in _describe_conditions(request, wallet):
                 typer.echo(line, err=True)
             if should_confirm and is_interactive():
                 amount_minor = amount_to_pay(request, amount or None, wallet.terms.exponents)
-                _confirm_or_exit(
-                    f"Pay {wallet.terms.text(amount_minor, request.asset)} {request.asset} {payee}?"
-                )
+                amount_text = wallet.terms.text(amount_minor, request.asset)
+                confirm_or_exit(f"Pay {amount_text} {request.asset} {payee}?")
             else:
                 typer.echo(payee, err=True)
         try:
@@ -265,17 +263,3 @@ def _describe_conditions(request: PaymentRequest, wallet: Wallet) -> list[str]:
         f"{request.name if share.account == request.payee else share.account.hex()}"
         for share in request.split
     ]
-
-
-def _find_payee_bank_name(request: PaymentRequest, wallet: Wallet) -> str:
-    return wallet.banks.name_of(request.badge.bank)
-
-
-def _confirm_or_exit(question: str) -> None:
-    if not typer.confirm(question, err=True):
-        typer.echo("Nothing was signed or sent.", err=True)
-        raise typer.Exit(EXIT_USAGE)
-
-
-def _pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
-    (preview_file if job.dry_run else pay_file)(options, job, json)

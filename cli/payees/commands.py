@@ -16,8 +16,10 @@ from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_USAGE,
     escape_controls,
+    exit_with_error,
     format_timestamp,
     show_json,
+    show_result,
     show_table,
 )
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
@@ -137,10 +139,9 @@ def add(
     details = {"customer_type": customer_type, "birth_date": birth_date, "country": country}
     fields |= {field: text for field, text in details.items() if text}
 
-    async def add_payee(payees: Payees) -> AddedPayees:
-        return await payees.add([fields], replace=replace, additional=additional)
-
-    result = _call_payee_directory(reader, add_payee)
+    result = _call_payee_directory(
+        reader, lambda payees: payees.add([fields], replace=replace, additional=additional)
+    )
     if result.wrong:
         message = "; ".join(f"{conflict.field}: {conflict.sentence}" for conflict in result.wrong)
         raise BadFile(
@@ -170,10 +171,8 @@ def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
         return matches[0]
 
     removed = _call_payee_directory(reader, remove_payee)
-    if json:
-        show_json({"removed": removed})
-    else:
-        typer.echo(escape_controls(f"removed {removed.name}, {removed.party.account}"))
+    message = f"removed {removed.name}, {removed.party.account}"
+    show_result(json, {"removed": removed}, escape_controls(message))
 
 
 @app.command("import")
@@ -231,9 +230,6 @@ def import_(
 
 
 def _conflicts_to_line_errors(payees: PayeeFile, result: AddedPayees) -> Sequence[LineError]:
-    """Convert the errors that the books service reported for imported payees to errors that point
-    to a line and column of the payee file.
-    """
     return [
         payees.make_error(payees.lines[conflict.place].line, conflict.field, conflict.sentence)
         for conflict in result.wrong
@@ -250,17 +246,8 @@ def _exit_on_errors(file: Path, errors: Sequence[LineError], json: bool) -> None
             {"line": line_error.line, "column": line_error.column, "sentence": str(line_error)}
             for line_error in errors
         ]
-        show_json(
-            {
-                "error": {
-                    "code": "BAD_FILE",
-                    "sentence": message,
-                    "hint": "See the `faults` list.",
-                },
-                "faults": error_rows,
-            }
-        )
-        raise typer.Exit(EXIT_USAGE)
+        summary = BadFile(message, hint="See the `faults` list.")
+        exit_with_error(summary, json, progress={"faults": error_rows})
     for error in errors[:SHOWN_MAX]:
         typer.secho(escape_controls(f"{file}: {error}"), fg="red", err=True)
     if len(errors) > SHOWN_MAX:
@@ -271,14 +258,8 @@ def _exit_on_errors(file: Path, errors: Sequence[LineError], json: bool) -> None
 
 def _show_added_payees(result: AddedPayees, json: bool, dry_run: bool = False) -> None:
     if json:
-        show_json(
-            {
-                "dry_run": dry_run,
-                "added": result.added,
-                "known": result.known,
-                "replaced": result.replaced,
-            }
-        )
+        counts = {"added": result.added, "known": result.known, "replaced": result.replaced}
+        show_json({"dry_run": dry_run, **counts})
         return
     typer.echo(f"{'would add' if dry_run else 'added'}: {result.added}")
     if result.known:

@@ -89,12 +89,16 @@ TURNOVER_COLUMNS = ("received", "paid", "reserved_change")
 """Added if there are reservations. `received` and `paid` count only settled payments."""
 
 
+PayerAccount = Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")]
+PaymentIdText = Annotated[
+    str, typer.Argument(metavar="ID", help="Payment id: 64 hex digits, a UETR or a reference.")
+]
+
+
 @app.command()
 def show(
-    account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
-    id_: Annotated[
-        str, typer.Argument(metavar="ID", help="Payment id: 64 hex digits, a UETR or a reference.")
-    ],
+    account: PayerAccount,
+    id_: PaymentIdText,
     digest: Annotated[str, typer.Option(help="Match only the transaction with this digest.")] = "",
     out: Annotated[
         Path | None, typer.Option("--out", "-o", help="Save the receipt to this file.")
@@ -125,10 +129,8 @@ def show(
 
 @app.command()
 def absent(
-    account: Annotated[str, typer.Argument(help="Payer's account (40 hex digits).")],
-    id_: Annotated[
-        str, typer.Argument(metavar="ID", help="Payment id: 64 hex digits, a UETR or a reference.")
-    ],
+    account: PayerAccount,
+    id_: PaymentIdText,
     transaction: Annotated[
         Path,
         typer.Option(

@@ -145,7 +145,6 @@ def _build_change_rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
 
 
 def _describe_decision(decision: "DecisionAnswer") -> str:
-    """Return the label of the value that a governance decision changed."""
     if decision.setting is not None:
         return escape_controls(decision.setting)
     match decision.kind:

@@ -18,7 +18,7 @@ from tallystick.cli.wallet_support.options import (
     Payer,
     Timeout,
 )
-from tallystick.cli.wallet_support.output import show_json
+from tallystick.cli.wallet_support.output import show_json, show_result
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.common.atomic_files import check_writable, write_output
@@ -257,10 +257,7 @@ def badge(
     text = str(holder.run(sign_credential, key=True))
     if out is not None:
         write_output(out, text.encode() + b"\n", replace=force)
-    if json:
-        show_json({"badge": text})
-    else:
-        typer.echo(text)
+    show_result(json, {"badge": text}, text)
 
 
 def parse_split(shares: list[str]) -> dict[str, str]:

@@ -20,7 +20,6 @@ from tallystick.cli.wallet_support.output import (
     show_table,
 )
 from tallystick.cli.wallet_support.text_arguments import read_text_or_file
-from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.payment_requests.status import RequestStatus
 
@@ -60,11 +59,10 @@ def request_status(
     """
     payment_request = PaymentRequest.read(read_text_or_file(request))
 
-    async def fetch_status(wallet: Wallet) -> RequestStatus:
-        return await wallet.request_status(payment_request, timeout_s=timeout)
-
     payee = replace(holder, account=holder.account or payment_request.payee.hex())
-    status = payee.run(fetch_status, key=False)
+    status = payee.run(
+        lambda wallet: wallet.request_status(payment_request, timeout_s=timeout), key=False
+    )
     _show_status(payment_request, status, json)
     raise Finished(EXIT_CODES.get(status.state, EXIT_NOT_FINAL))
 
@@ -85,11 +83,10 @@ def request_cancel(
     """
     payment_request = PaymentRequest.read(read_text_or_file(request))
 
-    async def cancel_request(wallet: Wallet) -> RequestStatus:
-        return await wallet.cancel_request(payment_request, timeout_s=timeout)
-
     payee = replace(holder, account=holder.account or payment_request.payee.hex())
-    status = payee.run(cancel_request, key=True)
+    status = payee.run(
+        lambda wallet: wallet.cancel_request(payment_request, timeout_s=timeout), key=True
+    )
     _show_status(payment_request, status, json)
     raise Finished(CANCEL_EXIT_CODES.get(status.state, EXIT_REJECTED))
 

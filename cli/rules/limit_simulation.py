@@ -160,7 +160,6 @@ def _record_replayed_payment(
     reason: RejectReason | None,
     payment: tuple[int, int, bytes, bytes, bytes, str, int],
 ) -> None:
-    """Add a replayed payment to the totals, and list it if its outcome would differ."""
     _, time_ms, _, _, _, asset, amount_minor = payment
     totals = result.totals[asset, tier]
     totals.payments += 1

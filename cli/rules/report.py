@@ -114,7 +114,6 @@ def format_replay_result(document: Mapping[str, Any], payments_max: int) -> list
 
 
 def _build_payment_row(payment: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the table row for one payment, identified by its reference if one is known."""
     outcome = f"{payment['would_be']}{': ' + payment['reason'] if payment['reason'] else ''}"
     label = payment["reference"] or payment["id"]
     return (

@@ -132,7 +132,6 @@ def _build_unsigned_change(
 
 
 def _to_api_replay(replay: Replay) -> reported.LimitReplay:
-    """Convert a replay to the form in which the books API reports it."""
     totals = tuple(
         reported.ReplayTotal(
             total.asset.code,

@@ -347,7 +347,6 @@ def installation_paths() -> tuple[Path, ...]:
 
 
 def _list_storage_key_files(settings: NodeConfig) -> list[Path]:
-    """Return the paths of the storage keys that are kept in files."""
     sources = [
         source.removeprefix("file:")
         for source in settings.storage.sources
@@ -386,7 +385,6 @@ def _list_books_writable_dirs(settings: BooksConfig, config: Path) -> tuple[Path
 
 
 def _list_client_secret_files(settings: BooksConfig) -> tuple[Path, ...]:
-    """Return the client secret files that the books service uses for single sign-on."""
     if settings.issuers is None:
         return ()
     try:

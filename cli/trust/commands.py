@@ -56,7 +56,6 @@ def update_trust(
 
 
 def _add_admission(trust: Trust, file: Path) -> str:
-    """Verify and add the receipt of a bank's admission, and return the bank's name."""
     receipt = receipt_from_bytes(read_size_limited_file(file, FILE_BYTES_MAX))
     try:
         bank = verify_admission(receipt, trust.genesis)

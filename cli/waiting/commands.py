@@ -70,7 +70,7 @@ def list_(*, holder: Holder, json: Json = False) -> None:
     async def fetch_held_payments(wallet: Wallet) -> tuple[list[WaitingPayment], Terms]:
         return await wallet.held_payments(), wallet.terms
 
-    held_payments, terms = holder.run(fetch_held_payments, key=not holder.account)
+    held_payments, terms = holder.run_for_account(fetch_held_payments)
     if json:
         documents = [_build_held_payment_document(payment, terms) for payment in held_payments]
         show_json({"waiting": documents})
@@ -151,7 +151,7 @@ def limits(*, holder: Holder, json: Json = False) -> None:
     The data is verified against the genesis file, except for the table of rules, which one node
     reports. A customer's token gets only the rules that are visible to customers.
     """
-    account_limits = holder.run(Wallet.limits, key=not holder.account)
+    account_limits = holder.run_for_account(Wallet.limits)
     if json:
         show_json(_build_limits_document(account_limits))
         return

@@ -6,9 +6,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 import msgspec
-import typer
 
-from tallystick.cli.wallet_support.output import show_json
+from tallystick.cli.wallet_support.output import show_result
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.transactions import RaiseLevel, Transaction
 from tallystick.wallet.core import approvals
@@ -66,11 +65,7 @@ async def build_approval(wallet: "Wallet", transaction: Transaction) -> Approval
 
 def report_approval_file(file: Path, approval: Approval, json: bool) -> None:
     """Print who must sign a new approval file."""
-    if json:
-        keys = [key.hex() for key in approval.keys]
-        show_json({"file": str(file), "threshold": approval.threshold, "keys": keys})
-    else:
-        threshold_text = f"{approval.threshold} of {len(approval.keys)}"
-        typer.echo(
-            f"{file}: not sent. {threshold_text} must sign it: tallystick approval sign FILE"
-        )
+    keys = [key.hex() for key in approval.keys]
+    document = {"file": str(file), "threshold": approval.threshold, "keys": keys}
+    message = f"{file}: not sent. {approval.threshold} of {len(keys)} must sign it"
+    show_result(json, document, f"{message}: tallystick approval sign FILE")

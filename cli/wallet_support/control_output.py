@@ -17,10 +17,10 @@ from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.core.signing_limits import describe_signing_limits
 from tallystick.wallet.core.tx_builder import Terms
 
+ControlTransaction = LinkCustomer | ReplaceSeed | Restrict | Seize | SetSigningLimits
 
-def describe_control(
-    tx: LinkCustomer | ReplaceSeed | Restrict | Seize | SetSigningLimits, terms: Terms
-) -> list[str]:
+
+def describe_control(tx: ControlTransaction, terms: Terms) -> list[str]:
     """Describe what a transaction asks for. The sentences do not say whether it settled."""
     from tallystick.contracts.aml.explanations import format_restrictions
 

@@ -4,6 +4,7 @@
 single `WalletOptions`.
 """
 
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -139,18 +140,6 @@ DEFAULT_NETWORK_FILE = Path("network.json")
 DEFAULT_GENESIS_FILE = Path("genesis.json")
 
 
-def _build_payer_options(
-    network: Network = DEFAULT_NETWORK_FILE,
-    name: As = "",
-    keystore: Keystore = None,
-    password_file: PasswordFile = None,
-    token_file: TokenFile = None,
-    account: Account = "",
-    approvals: Approvals = None,
-) -> WalletOptions:
-    return WalletOptions(network, name, keystore, password_file, token_file, account, approvals)
-
-
 def _build_holder_options(
     network: Network = DEFAULT_NETWORK_FILE,
     name: As = "",
@@ -168,11 +157,17 @@ def _build_reader_options(
     return WalletOptions(network, name, token_file=token_file)
 
 
-Payer = Annotated[WalletOptions, Group(_build_payer_options)]
-"""Option group for commands that sign and send a transaction."""
 Holder = Annotated[WalletOptions, Group(_build_holder_options)]
 """Option group for commands that read an account. If no account is given, it is derived from the
 key.
 """
 Reader = Annotated[WalletOptions, Group(_build_reader_options)]
 """Option group for read-only commands that need no key."""
+
+
+def _build_payer_options(holder: Holder, approvals: Approvals = None) -> WalletOptions:
+    return replace(holder, approvals=approvals)
+
+
+Payer = Annotated[WalletOptions, Group(_build_payer_options)]
+"""Option group for commands that sign and send a transaction."""

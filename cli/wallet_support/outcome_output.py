@@ -6,6 +6,7 @@ from typing import Any, Final, NoReturn
 import typer
 
 from tallystick.cli.wallet_support.control_output import (
+    ControlTransaction,
     describe_control,
     describe_control_findings,
     format_control_finding,
@@ -38,17 +39,13 @@ from tallystick.network.wire.transactions import (
     Decide,
     ExtendDay,
     Instruction,
-    LinkCustomer,
     ManageQueue,
     MovesMoney,
     Redeem,
-    ReplaceSeed,
     Resolve,
-    Restrict,
     Ruling,
     Seize,
     SetCalendar,
-    SetSigningLimits,
 )
 from tallystick.network.wire.transactions.codec import decode, unknown_kind_number
 from tallystick.wallet.core.account_limits import Bound
@@ -158,10 +155,7 @@ def build_payment_document(
         "id": transaction.id.hex(),
         "uetr": uetr_of(transaction.id),
     }
-    if isinstance(
-        transaction,
-        Change | ChangePolicy | LinkCustomer | ReplaceSeed | Restrict | Seize | SetSigningLimits,
-    ):
+    if isinstance(transaction, Change | ChangePolicy | ControlTransaction):
         if isinstance(transaction, Change | ChangePolicy):
             names = NameFormatter(None)
             changes = list(describe_change(transaction, terms, names, warns_of_host=for_signers))

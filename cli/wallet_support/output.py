@@ -88,6 +88,13 @@ def is_interactive() -> bool:
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
+def confirm_or_exit(question: str, refusal: str = "Nothing was signed or sent.") -> None:
+    """Ask the user, and unless they agree, print `refusal` and exit with `EXIT_USAGE`."""
+    if not typer.confirm(question, err=True):
+        typer.echo(refusal, err=True)
+        raise typer.Exit(EXIT_USAGE)
+
+
 def exit_code_for_error(error: WalletError) -> int:
     match error:
         case BadFile() | BadKeystore() | SignerUnavailable():
@@ -182,7 +189,6 @@ def exit_after_sending(error: BaseException, json: bool) -> NoReturn:
 
 
 def _build_error_after_sending(error: BaseException) -> WalletError:
-    """Build the error to report when a command fails after sending a transaction."""
     if isinstance(error, KeyboardInterrupt):
         cause = "Interrupted."
     elif isinstance(error, OSError):
@@ -283,6 +289,14 @@ def show_json(document: object) -> None:
     sys.stdout.write(text + "\n")
 
 
+def show_result(json: bool, document: object, *lines: str) -> None:
+    """Print `document` if `json` is set, and otherwise `lines`."""
+    if json:
+        show_json(document)
+    else:
+        typer.echo("\n".join(lines))
+
+
 def show_pairs(pairs: Mapping[str, object]) -> None:
     """Print aligned name-value pairs, one per line, omitting empty values."""
     width = max((len(name) for name in pairs), default=0)
@@ -291,7 +305,7 @@ def show_pairs(pairs: Mapping[str, object]) -> None:
             typer.echo(f"{name.ljust(width)}  {escape_controls(value)}")
 
 
-def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: str = "") -> None:
+def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
     """Print a table without truncating anything. If the terminal is too narrow, print one cell per
     line instead.
     """
@@ -301,8 +315,6 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
     from rich.text import Text
 
     table = Table(
-        title=title or None,
-        title_justify="left",
         header_style="bold",
         box=SIMPLE_HEAD,  # no borders, so that nine columns fit in 80 characters
         padding=(0, 1, 0, 0),
@@ -326,9 +338,7 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]], title: 
         Console(width=width.maximum).print(table)
     else:
         for index, row in enumerate(rows):
-            if index == 0:
-                typer.echo(title, nl=bool(title))
-            else:
+            if index:
                 typer.echo("")
             show_pairs(dict(zip(columns, row, strict=True)))
 

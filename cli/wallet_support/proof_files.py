@@ -41,7 +41,6 @@ def read_proof(path: Path, bytes_max: int = bounds.RECEIPT_BYTES_MAX) -> bytes:
 
 
 def _is_within_max_depth(value: object, max_depth: int) -> bool:
-    """Return whether `value` is nested at most `max_depth` deep."""
     if isinstance(value, dict):
         value = list(value.values())
     if not isinstance(value, list):

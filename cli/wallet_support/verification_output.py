@@ -14,7 +14,7 @@ from tallystick.cli.wallet_support.output import escape_controls, show_json
 from tallystick.network.proofs.non_inclusion import NonInclusionProof
 from tallystick.network.proofs.payment_details import ACTION_RESULTS, ExpectedPayment
 from tallystick.network.proofs.receipts import Receipt
-from tallystick.network.proofs.verification_result import Check, Verdict
+from tallystick.network.proofs.verification_result import EXIT_INTERIM, Check, Verdict
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 
@@ -85,8 +85,6 @@ def show_verification_result(
 
 def _show_receipt_headline(result: Verdict) -> None:
     """Print the line that says what a verified receipt proves."""
-    from tallystick.network.proofs.verification_result import EXIT_INTERIM
-
     is_interim = result.exit_code == EXIT_INTERIM
     prefix = f"VERIFIED AS OF HEIGHT {result.height} ONLY" if is_interim else "VERIFIED"
     status_text = result.status.name.lower() if result.status else ""

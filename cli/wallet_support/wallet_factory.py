@@ -7,7 +7,7 @@ options are declared in `options`.
 import os
 import warnings
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from getpass import GetPassWarning
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
@@ -196,6 +196,11 @@ class WalletOptions:
                 return await call(wallet)
 
         return asyncio.run(call_with_wallet())
+
+    def run_for_account(self, call: "Callable[[Wallet], Awaitable[T]]", account: str = "") -> T:
+        """Like `run`, to read `account` or else your own. The key is unlocked only to find that."""
+        options = replace(self, account=account or self.account)
+        return options.run(call, key=not options.account)
 
 
 def load_genesis_file(path: Path) -> Genesis:

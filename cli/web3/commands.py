@@ -1,12 +1,11 @@
 """The `tallystick web3 run` command, which serves the books database over Ethereum JSON-RPC."""
 
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.options import BooksConfigFile, Json
 from tallystick.cli.operator_support.output import print_result
 from tallystick.services.books.app.web3_server import run_web3_server
 from tallystick.services.books.config import load_config
@@ -16,7 +15,7 @@ web3_app = top_level_group("web3")
 
 @web3_app.command("run")
 def run(
-    config: Annotated[Path, typer.Option("--config", help="Path to books.toml.")],
+    config: BooksConfigFile,
     port: Annotated[int, typer.Option(min=1, max=65_535, help="Port to listen on.")] = 7695,
     host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
     as_json: Json = False,

@@ -191,7 +191,6 @@ class ApprovalsMixin(SubmissionMixin):
         return approval_deadline_ms(transaction, self.terms, now_ms, request_until_ms)
 
     async def _submit_approval(self, approval: ListedApproval, timeout_s: float | None) -> Outcome:
-        """Submit an approval that has all its signatures."""
         if approval.missing and approval.state == "waiting":
             raise ApprovalPending(approval)
         if approval.message is not None:

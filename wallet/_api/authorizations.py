@@ -345,7 +345,6 @@ class AuthorizationsMixin(InstructionsMixin):
 
 @raises_sdk_errors
 def _parse_authorization_text(text: str) -> PendingKey | PaymentRequest:
-    """Parse the text of an authorization or of a payment request."""
     if AUTHORIZATION_TEXT.scheme in text.upper():
         return AUTHORIZATION_TEXT.read(text)
     return PaymentRequest.read(text)

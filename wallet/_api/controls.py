@@ -385,7 +385,6 @@ class ControlsMixin(GovernanceMixin):
 
 
 def _restriction_reference(reference: Hash | None, order: Hash | None) -> bytes:
-    """Return the reference that identifies a restriction on the ledger."""
     if order is None:
         return ZERO if reference is None else parse_hash(reference, "the reference")
     if reference is not None:

@@ -334,7 +334,6 @@ class DealsMixin(InstructionsMixin):
     async def _send_commit_attempt(
         self, deal: Deal, attempt: int, now_ms: int, timeout_s: float | None
     ) -> Outcome:
-        """Send one attempt to commit to a deal, and return its outcome once it is ordered."""
         draft = build.build_instruction(
             self.terms,
             to_wire_legs(deal, self.terms),

@@ -20,11 +20,13 @@ from tallystick.network.wire.bank_directory import Bank
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet._api.authorizations import AUTHORIZATION_LIFETIME, AuthorizationsMixin
 from tallystick.wallet.argument_checks import convert_refusals, parse_account_id
 from tallystick.wallet.core.approvals import sign_and_verify
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.instruction_builder import Split, split_to_shares
+from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.payee_credential import (
     TIME_S_MAX,
     PayeeCredential,
@@ -44,12 +46,10 @@ from tallystick.wallet.core.payment_request import (
     find_terms_error,
 )
 from tallystick.wallet.errors import BadFile, NotSent, OutcomeUnknown
+from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.verification.split_signers import check_split_signer
 
 if TYPE_CHECKING:
-    from tallystick.network.wire.transactions import Transaction
-    from tallystick.wallet.core.outcomes import Outcome, Settled
-    from tallystick.wallet.history.entries import Entry
     from tallystick.wallet.payment_requests.request_payer import PayingWallet
     from tallystick.wallet.payment_requests.status import RequestStatus
 
@@ -312,7 +312,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         review_until: datetime | timedelta | None = None,
         again: bool = False,
         may_wait: bool = False,
-    ) -> "Outcome":
+    ) -> Outcome:
         """Verify a payment request and pay it. The request is paid at most once, even if the call
         is repeated later or from another process.
 
@@ -373,7 +373,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
     async def refund(
         self,
-        payment: "Entry | Settled | str",
+        payment: Entry | Settled | str,
         amount: str | Decimal | None = None,
         *,
         idempotency_key: str = "",
@@ -383,7 +383,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         leg: int | None = None,
         may_wait: bool = False,
         name: str = "",
-    ) -> "Outcome":
+    ) -> Outcome:
         """Refund a received payment in full or in part.
 
         The total refunded never exceeds the payment, even with concurrent refunds. The original

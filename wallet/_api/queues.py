@@ -273,7 +273,6 @@ class QueuesMixin(InstructionsMixin):
         timeout_s: float | None,
         priority: Priority = Priority.NORMAL,
     ) -> Outcome:
-        """Send a transaction that changes a queued payment's position or priority."""
         draft = queue_builder.build_queue_change(
             self.terms,
             await self._fetch_queued_key(payment),

@@ -284,7 +284,6 @@ def _describe_new_limit(
     *,
     is_policy: bool,
 ) -> str:
-    """Describe a new limit, when it starts, and what it replaces."""
     amount = format_grouped_amount(limit.limit_minor, limit.asset, terms)
     scope = RULE_SCOPES.get(limit.rule, f"by rule R{limit.rule:02}")
     description = f"Accounts of tier {limit.tier} may send at most {amount} {scope}"

@@ -229,7 +229,6 @@ class Proven(Told, PaymentFields):
         return b"" if self.receipt is None else self.receipt.transaction
 
     def _format_line(self, result: str, subject: str = "") -> str:
-        """Format the outcome as one human-readable line."""
         subject = (
             subject or "; ".join(map(str, self.legs)) or f"account {self.reference.account.hex()}"
         )

@@ -154,7 +154,6 @@ def _map_columns(header: Row) -> dict[str, int]:
 
 
 def _read_rows(table: Table, header: Row) -> PayeeFile:
-    """Read the payees below the header row, and collect each row's errors and warnings."""
     columns = _map_columns(header)
     names = [strip_cell(cell) for cell in header.cells]
     ignored_columns = tuple(

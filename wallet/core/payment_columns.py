@@ -255,7 +255,6 @@ def find_hidden_cell_errors(header: Header, rows: Sequence[Row]) -> list[LineErr
 
 
 def _group_consecutive(numbers: Iterable[int]) -> list[tuple[int, int]]:
-    """Return the first and last number of each run of consecutive numbers."""
     ranges: list[tuple[int, int]] = []
     for number in numbers:
         start = number

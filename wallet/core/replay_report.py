@@ -2,12 +2,10 @@
 
 from collections.abc import Iterator
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from tallystick.wallet.core.change_description import format_grouped_amount
-
-if TYPE_CHECKING:
-    from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.core.tx_builder import Terms
 
 SHOWN_MAX: Final = 20
 """Maximum number of payments in text output. `--json` lists all that the books service returns."""
@@ -15,7 +13,7 @@ SHOWN_MAX: Final = 20
 _VERBS: Final = {"ALLOW": "allowed", "REPORT": "reported", "HOLD": "held", "REJECT": "rejected"}
 
 
-def build_replay_fields(replay: Any, terms: "Terms") -> dict[str, Any]:
+def build_replay_fields(replay: Any, terms: Terms) -> dict[str, Any]:
     """Return the results of a `LimitReplay` as JSON fields."""
 
     def describe_change(entry: Any) -> dict[str, str]:

@@ -7,14 +7,17 @@ the service responds once it has indexed that block.
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 from urllib.parse import urlencode
 
 import msgspec
 from msgspec.structs import replace
 
 from tallystick.network.proofs.statement_file import ProvenStatement
+from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.core.outcomes import ReceiptOutcome
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import (
     Archived,
     BadFile,
@@ -62,15 +65,9 @@ from tallystick.wallet.history.responses import (
     ReturnedAmountResponse,
 )
 from tallystick.wallet.reads.node_reader import Reader
-from tallystick.wallet.transport.endpoints import Endpoint, HttpAnswer, Silent
+from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import error_from_http_response, read_json
-
-if TYPE_CHECKING:
-    from tallystick.network.wire.ids import AccountId, PaymentId
-    from tallystick.wallet.core.outcomes import ReceiptOutcome
-    from tallystick.wallet.core.tx_builder import Terms
-    from tallystick.wallet.transport.endpoints import Endpoints
-    from tallystick.wallet.verification.response_checks import Checker
+from tallystick.wallet.verification.response_checks import Checker
 
 T = TypeVar("T")
 
@@ -109,9 +106,9 @@ class BooksQueries:
 
     def __init__(
         self,
-        endpoints: "Endpoints",
-        checker: "Checker",
-        terms: "Terms",
+        endpoints: Endpoints,
+        checker: Checker,
+        terms: Terms,
         nodes: Reader | None = None,
     ) -> None:
         """Create a client for account queries to the books service.
@@ -131,7 +128,7 @@ class BooksQueries:
 
     async def fetch_history(
         self,
-        account: "AccountId",
+        account: AccountId,
         limit: int,
         newest_first: bool,
         filters: Filters,
@@ -170,7 +167,7 @@ class BooksQueries:
         return entries
 
     async def _iter_entries(
-        self, account: "AccountId", raw_lines: Sequence[Mapping[str, Any]], receipts: bool
+        self, account: AccountId, raw_lines: Sequence[Mapping[str, Any]], receipts: bool
     ) -> AsyncIterator[Entry]:
         """Yield the entry of each history line, verified against its receipt if `receipts`."""
         lines = [decode_line(raw_line) for raw_line in raw_lines]
@@ -191,7 +188,7 @@ class BooksQueries:
             raise Untrusted("the books service returned duplicate or out-of-order payments")
 
     async def fetch_request_payments(
-        self, account: "AccountId", commitment: bytes, receipts: bool, ledger_height: int
+        self, account: AccountId, commitment: bytes, receipts: bool, ledger_height: int
     ) -> RequestPayments:
         """Return all payments that the account has received for one payment request.
 
@@ -227,7 +224,7 @@ class BooksQueries:
             after = page.next
 
     async def fetch_pending(
-        self, account: "AccountId", request: bytes | None, ledger_height: int
+        self, account: AccountId, request: bytes | None, ledger_height: int
     ) -> tuple[list[PendingResponse], int]:
         """Return the unverified list of pending instructions that involve an account, and the
         ledger time as of which it is complete.
@@ -248,7 +245,7 @@ class BooksQueries:
         return instructions, time_ms
 
     async def fetch_returned_amount(
-        self, account: "AccountId", position: str, ledger_height: int
+        self, account: AccountId, position: str, ledger_height: int
     ) -> ReturnedAmountResponse:
         """Return how much of an incoming payment the payee's bank has sent back to the payer, or is
         about to send back.
@@ -259,9 +256,6 @@ class BooksQueries:
         return await self._get_json(path, {}, ReturnedAmountResponse, ledger_height)
 
     async def _attach_receipts(self, lines: Sequence[LineAnswer]) -> list[LineAnswer]:
-        """Fetch the receipt for each history line, and return the lines with their receipts
-        attached.
-        """
         completed_lines: list[LineAnswer] = []
         for start in range(0, len(lines), CONCURRENT_RECEIPTS_MAX):
             fetches = (
@@ -334,7 +328,7 @@ class BooksQueries:
             query["before"] = page.next
         return changes
 
-    async def fetch_statement(self, account: "AccountId", filters: Filters) -> Statement:
+    async def fetch_statement(self, account: AccountId, filters: Filters) -> Statement:
         """Return an account's totals and entries for a period."""
         path = f"/v1/accounts/{account.hex()}/statement"
         response = await self._get_json(path, filters, StatementResponse)
@@ -342,7 +336,7 @@ class BooksQueries:
         return build_statement(response, map(decode_line, response.lines))
 
     async def fetch_proven_statement(
-        self, account: "AccountId", filters: Filters, ledger_height: int
+        self, account: AccountId, filters: Filters, ledger_height: int
     ) -> ProvenStatement:
         """Fetch an account statement with its proofs, and verify that it covers the requested
         period.
@@ -367,7 +361,7 @@ class BooksQueries:
         return await self._reader.first(path, verify_response, PROOF_TIMEOUT_S)
 
     async def store_references(
-        self, references: Sequence[tuple["AccountId", "PaymentId", str]]
+        self, references: Sequence[tuple[AccountId, PaymentId, str]]
     ) -> None:
         """Store a bank's own references for its payments in the books service."""
         for start in range(0, len(references), REFERENCES_MAX):
@@ -387,7 +381,7 @@ class BooksQueries:
             else:
                 raise Unreachable("the books service did not respond")
 
-    async def enable_proofs(self, account: "AccountId", period: str | None = None) -> None:
+    async def enable_proofs(self, account: AccountId, period: str | None = None) -> None:
         """Ask the books service to save proofs of an account's state from now on, for use in
         verifiable statements.
 
@@ -415,8 +409,8 @@ class BooksQueries:
         raise error
 
     async def fetch_outcome(
-        self, account: "AccountId", id_: "PaymentId", min_height: int
-    ) -> "ReceiptOutcome | None":
+        self, account: AccountId, id_: PaymentId, min_height: int
+    ) -> ReceiptOutcome | None:
         """Return the verified outcome of the transaction that used a payment id, or None if the id
         is unused.
 
@@ -428,12 +422,9 @@ class BooksQueries:
         """
         path_suffix = f"{account.hex()}/{id_.hex()}?min_height={min_height}"
 
-        def verify_receipt(endpoint: Endpoint, response: HttpAnswer) -> "ReceiptOutcome | None":
+        def verify_receipt(endpoint: Endpoint, response: HttpAnswer) -> ReceiptOutcome | None:
             document = read_json(response, dict[str, Any])
             return self._checker.taker_of_id(endpoint.name, document, account, id_)
-
-        def parse_payment(endpoint: Endpoint, response: HttpAnswer) -> PaymentResponse:
-            return read_json(response, PaymentResponse)
 
         try:
             return await self._reader.first(
@@ -444,7 +435,9 @@ class BooksQueries:
         except Denied:  # The token is bound to specific accounts.
             try:
                 payment = await self._reader.first(
-                    f"/v1/payments/{path_suffix}", parse_payment, REQUEST_TIMEOUT_S
+                    f"/v1/payments/{path_suffix}",
+                    lambda _, response: read_json(response, PaymentResponse),
+                    REQUEST_TIMEOUT_S,
                 )
             except NotFound:
                 return None
@@ -504,7 +497,7 @@ class BooksQueries:
                     raise
         return await self._get_json("/v1/waiting", filters, CasesResponse)
 
-    async def wait_for_height(self, account: "AccountId", height: int) -> None:
+    async def wait_for_height(self, account: AccountId, height: int) -> None:
         """Wait until the books service has indexed a block. Raise `NotAccepted` (NOT_READY) if it
         lags.
         """

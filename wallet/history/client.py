@@ -5,17 +5,21 @@ from contextlib import aclosing
 from dataclasses import replace
 from datetime import date, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.proofs.statement_file import ProvenStatement
+from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Change, ChangePolicy
+from tallystick.wallet.core.outcomes import ReceiptOutcome
 from tallystick.wallet.core.payment_request import PaymentRequest
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied, NotFound
 from tallystick.wallet.history.books_http import BooksQueries
 from tallystick.wallet.history.control_history import ControlHistory
 from tallystick.wallet.history.cursors import parse_numbered_cursor, stream_start_position
 from tallystick.wallet.history.entries import (
+    ChangeAnswer,
     Entry,
     Filters,
     Statement,
@@ -35,6 +39,7 @@ from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.books_shards import ShardedEndpoints, create_books_endpoints
 from tallystick.wallet.transport.endpoints import Endpoints
 from tallystick.wallet.transport.network_file import EndpointEntry
+from tallystick.wallet.verification.response_checks import Checker
 
 ORDERS_MAX: Final = 100_000
 """Maximum number of cached requests, about 60 MB. The oldest are evicted first; their payments
@@ -71,13 +76,6 @@ class PaymentRequestCache:
         return entry if request is None else replace(entry, order=request.reference)
 
 
-if TYPE_CHECKING:
-    from tallystick.network.wire.ids import AccountId, PaymentId
-    from tallystick.wallet.core.outcomes import ReceiptOutcome
-    from tallystick.wallet.core.tx_builder import Terms
-    from tallystick.wallet.history.entries import ChangeAnswer
-    from tallystick.wallet.verification.response_checks import Checker
-
 HEIGHT_S: Final = 0.5
 """Timeout in seconds for fetching the ledger's height from the nodes."""
 
@@ -89,7 +87,7 @@ class BooksClient:
     """Client for the books service, available as `wallet.books`. It connects on first use."""
 
     def __init__(
-        self, books: Sequence[EndpointEntry], nodes: Endpoints, checker: "Checker", terms: "Terms"
+        self, books: Sequence[EndpointEntry], nodes: Endpoints, checker: Checker, terms: Terms
     ) -> None:
         self._books = tuple(books)
         self._endpoints = create_books_endpoints(nodes, self._books)
@@ -120,7 +118,7 @@ class BooksClient:
 
     async def history(
         self,
-        account: "AccountId",
+        account: AccountId,
         limit: int,
         newest_first: bool,
         filters: Filters,
@@ -132,14 +130,14 @@ class BooksClient:
         entries = await self._queries.fetch_history(account, limit, newest_first, filters, receipts)
         return [self.orders.label_entry(entry) for entry in entries]
 
-    async def statement(self, account: "AccountId", filters: Filters) -> Statement:
+    async def statement(self, account: AccountId, filters: Filters) -> Statement:
         """Return an account statement, with each payment for a known payment request labelled with
         its order reference. See `Wallet.statement`.
         """
         statement = await self._queries.fetch_statement(account, filters)
         return replace(statement, entries=tuple(map(self.orders.label_entry, statement.entries)))
 
-    async def proven(self, account: "AccountId", filters: Filters) -> ProvenStatement:
+    async def proven(self, account: AccountId, filters: Filters) -> ProvenStatement:
         """Fetch an account statement with its proofs, and verify it. See
         `Wallet.proven_statement`.
         """
@@ -153,14 +151,14 @@ class BooksClient:
         return bool(self._books)
 
     async def outcome(
-        self, account: "AccountId", id_: "PaymentId", min_height: int
-    ) -> "ReceiptOutcome | None":
+        self, account: AccountId, id_: PaymentId, min_height: int
+    ) -> ReceiptOutcome | None:
         """Return the proven outcome for an id, or None if it is unused. See
         `BooksQueries.fetch_outcome`.
         """
         return await self._queries.fetch_outcome(account, id_, min_height)
 
-    async def catch_up(self, account: "AccountId", height: int) -> None:
+    async def catch_up(self, account: AccountId, height: int) -> None:
         """Wait until the books service has indexed the given block. If the ledger has not reached
         that block yet, wait only for the ledger's latest block.
 
@@ -171,7 +169,7 @@ class BooksClient:
         await self._queries.wait_for_height(account, min(height, ledger_height or height))
 
     async def fetch_request_payments(
-        self, account: "AccountId", commitment: bytes, receipts: bool
+        self, account: AccountId, commitment: bytes, receipts: bool
     ) -> RequestPayments:
         """Return the payments received for a payment request, after the books service has caught up
         with the nodes.
@@ -183,7 +181,7 @@ class BooksClient:
         return replace(payments, entries=tuple(map(self.orders.label_entry, payments.entries)))
 
     async def fetch_pending(
-        self, account: "AccountId", request: bytes | None
+        self, account: AccountId, request: bytes | None
     ) -> tuple[list[tuple[bytes, ...]], int]:
         """Return the unverified (payer, id, digest) of each pending instruction that involves an
         account, and the ledger time as of which the list is complete.
@@ -197,7 +195,7 @@ class BooksClient:
         return [tuple(map(bytes.fromhex, key)) for key in hex_keys], time_ms
 
     async def fetch_returned_amount(
-        self, account: "AccountId", position: str
+        self, account: AccountId, position: str
     ) -> ReturnedAmountResponse:
         """Return how much of an incoming payment the payee's bank has sent back to the payer, after
         the books service has caught up with the nodes.
@@ -216,7 +214,7 @@ class BooksClient:
         ledger_height = await self._nodes.height(self._endpoints.patience.answer_s)
         return await self._queries.fetch_held_payment(digest, ledger_height)
 
-    async def changes(self, filters: Filters, limit: int) -> "list[ChangeAnswer]":
+    async def changes(self, filters: Filters, limit: int) -> list[ChangeAnswer]:
         """Return the history of changes to limits, tiers, assets and roles.
 
         Args:
@@ -237,7 +235,7 @@ class BooksClient:
         """Replay a change of limit rows on past payments. See `Wallet.replay_change`."""
         return await request_replay(self._endpoints, change, days)
 
-    async def store_references(self, named: "Sequence[tuple[AccountId, PaymentId, str]]") -> None:
+    async def store_references(self, named: Sequence[tuple[AccountId, PaymentId, str]]) -> None:
         """Store your bank's own references for its payments, so that lists show them and searches
         find them.
 
@@ -252,13 +250,13 @@ class BooksClient:
         """
         await self._queries.store_references(named)
 
-    async def keep_proofs(self, account: "AccountId", period: str | None = None) -> None:
+    async def keep_proofs(self, account: AccountId, period: str | None = None) -> None:
         """Ask the books service to save proofs of an account's state, for use in verifiable
         statements. See `Wallet.enable_statement_proofs`.
         """
         await self._queries.enable_proofs(account, period)
 
-    async def save(self, account: "AccountId", filters: Filters, file: Path) -> int:
+    async def save(self, account: AccountId, filters: Filters, file: Path) -> int:
         """Download a statement to a file and return its size. See `Wallet.save_statement`."""
         credentials, patience = self._endpoints.credentials, self._endpoints.patience
         path = f"/v1/accounts/{account.hex()}/statement"
@@ -268,7 +266,7 @@ class BooksClient:
 
     def incoming(
         self,
-        account: "AccountId",
+        account: AccountId,
         after: str | None,
         asset: str | None,
         receipts: bool,
@@ -309,7 +307,7 @@ class BooksClient:
         return Incoming(open_stream, self._fetch_latest_cursor, after)
 
     async def stream_pending_events(
-        self, account: "AccountId", after: str | None
+        self, account: AccountId, after: str | None
     ) -> AsyncGenerator[PendingEvent]:
         """Stream the events of an account's authorizations and deals. See
         `Wallet.pending_events`.
@@ -336,7 +334,7 @@ class BooksClient:
         height = await self._nodes.height(HEIGHT_S)
         return str(height) if height else None
 
-    async def events(self, account: "AccountId", after: str | None) -> AsyncGenerator[Entry]:
+    async def events(self, account: AccountId, after: str | None) -> AsyncGenerator[Entry]:
         """Stream all of an account's entries, unverified: incoming and outgoing, settled or not."""
         event_stream = await self._create_event_stream(account)
         start_cursor = parse_numbered_cursor(after)
@@ -347,12 +345,11 @@ class BooksClient:
                 if start_cursor is None or entry_sort_key(entry) > start_cursor:
                     yield self.orders.label_entry(entry)
 
-    async def _create_event_stream(self, account: "AccountId") -> BooksEventStream:
+    async def _create_event_stream(self, account: AccountId) -> BooksEventStream:
         instances = await self._find_account_instances(account)
         return BooksEventStream(instances, self._endpoints.credentials, self._endpoints.patience)
 
-    async def _find_account_instances(self, account: "AccountId") -> tuple[EndpointEntry, ...]:
-        """Return the instances that have an account's history."""
+    async def _find_account_instances(self, account: AccountId) -> tuple[EndpointEntry, ...]:
         if isinstance(self._endpoints, ShardedEndpoints):
             return await self._endpoints.list_account_instances(account)
         return self._books

@@ -16,6 +16,7 @@ from contextlib import aclosing
 from typing import TYPE_CHECKING, Self
 from urllib.parse import urlencode
 
+from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.history.cursors import Cursor, parse_cursor, stream_start_position
 from tallystick.wallet.history.entries import STATUSES, Entry, entry_sort_key, line_to_entry
 from tallystick.wallet.history.receipt_checks import (
@@ -25,12 +26,11 @@ from tallystick.wallet.history.receipt_checks import (
 )
 
 if TYPE_CHECKING:
-    from tallystick.network.wire.ids import AccountId
     from tallystick.wallet.history.event_stream import BooksEventStream
     from tallystick.wallet.verification.response_checks import Checker
 
 
-def stream_path(account: "AccountId") -> str:
+def stream_path(account: AccountId) -> str:
     """Return the URL path of an account's event stream."""
     return f"/v1/accounts/{account.hex()}/stream"
 
@@ -105,7 +105,7 @@ class Incoming:
 async def stream_incoming(
     stream: "BooksEventStream",
     checker: "Checker",
-    account: "AccountId",
+    account: AccountId,
     after: str | None,
     asset: str | None,
     receipts: bool,

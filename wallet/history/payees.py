@@ -3,9 +3,9 @@
 If a search matches several accounts, `Meant.account` is None and the user must choose.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 from msgspec import Struct
@@ -16,9 +16,6 @@ from tallystick.wallet.errors import BadFile, Unreachable
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import HexText, Text, error_from_http_response, read_json
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 T = TypeVar("T")
 
@@ -222,6 +219,6 @@ class Payees:
         raise Unreachable("the books service did not respond")
 
 
-def _batched(values: Sequence[T]) -> "Iterator[list[T]]":
+def _batched(values: Sequence[T]) -> Iterator[list[T]]:
     for start in range(0, len(values), TEXTS_MAX):
         yield list(values[start : start + TEXTS_MAX])

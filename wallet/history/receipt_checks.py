@@ -24,9 +24,10 @@ from tallystick.network.proofs.payment_refs import (
     is_marker,
 )
 from tallystick.network.proofs.receipts import Cause, Receipt
-from tallystick.network.proofs.statement_file import compute_asset_totals
+from tallystick.network.proofs.statement_file import ProvenStatement, compute_asset_totals
 from tallystick.network.wire.date_periods import midnight_ms, parse_period
 from tallystick.network.wire.errors import require_present
+from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import (
@@ -38,7 +39,7 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, decode, unknown_kind_number
 from tallystick.wallet.argument_checks import convert_refusals
-from tallystick.wallet.core.outcomes import Interim, Settled
+from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, Settled
 from tallystick.wallet.errors import BadFile, Denied, Untrusted
 from tallystick.wallet.history.entries import (
     OPEN_STATUSES,
@@ -53,9 +54,6 @@ from tallystick.wallet.history.entries import (
 )
 
 if TYPE_CHECKING:
-    from tallystick.network.proofs.statement_file import ProvenStatement
-    from tallystick.network.wire.ids import AccountId
-    from tallystick.wallet.core.outcomes import ReceiptOutcome
     from tallystick.wallet.verification.response_checks import Checker
 
 log = logging.getLogger("tallystick.wallet")
@@ -76,7 +74,7 @@ _RECEIPT_VERSION_MAX: Final = 2
 """The latest version of receipts and outcomes that this release can verify."""
 
 
-def verify_history_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+def verify_history_line(checker: "Checker", account: AccountId, line: LineAnswer) -> Entry:
     """Verify a line of the account's history against its receipt.
 
     Returns:
@@ -99,7 +97,7 @@ def verify_history_line(checker: "Checker", account: "AccountId", line: LineAnsw
     return with_leg_cursor(entry) if len(account_legs) > 1 else entry
 
 
-def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+def _verify_line(checker: "Checker", account: AccountId, line: LineAnswer) -> Entry:
     """Compare a line with its receipt. Mark it as unknown if it needs a newer release."""
     if line.status not in STATUSES:
         return _build_entry_from_receipt(checker, account, line)
@@ -138,7 +136,7 @@ def _verify_line(checker: "Checker", account: "AccountId", line: LineAnswer) -> 
     )
 
 
-def _build_entry_from_receipt(checker: "Checker", account: "AccountId", line: LineAnswer) -> Entry:
+def _build_entry_from_receipt(checker: "Checker", account: AccountId, line: LineAnswer) -> Entry:
     """Build a history entry from its receipt alone, for a history line that this release does not
     recognise. If the receipt does not prove a payment at that position, mark the entry as unknown.
     """
@@ -211,7 +209,7 @@ def _with_request_fields(entry: Entry, transaction: Transaction) -> Entry:
 
 
 def check_period(
-    statement: "ProvenStatement",
+    statement: ProvenStatement,
     period: str,
     zone: str,
     indexed_height: int,
@@ -258,7 +256,7 @@ def check_period(
     )
 
 
-def _apply_receipt(entry: Entry, outcome: "ReceiptOutcome", account: "AccountId") -> Entry:
+def _apply_receipt(entry: Entry, outcome: ReceiptOutcome, account: AccountId) -> Entry:
     """Return the entry with every field that the receipt proves replaced by the proven value."""
     receipt, payment = outcome.receipt, outcome.payment
     if receipt is not None and receipt.outcome.kind in map(NUMBER_BY_KIND.get, _KINDS):
@@ -299,7 +297,7 @@ def _apply_receipt(entry: Entry, outcome: "ReceiptOutcome", account: "AccountId"
 
 
 def _apply_receipt_to_leg(
-    entry: Entry, outcome: "ReceiptOutcome", receipt: Receipt, account: "AccountId"
+    entry: Entry, outcome: ReceiptOutcome, receipt: Receipt, account: AccountId
 ) -> Entry:
     """Return the proven entry for one leg of an instruction, or for a seizure or redemption.
 
@@ -338,7 +336,7 @@ def _apply_receipt_to_leg(
     )
 
 
-def _payer_balance_change(outcome: "ReceiptOutcome", was_held: bool, amount: Decimal) -> Decimal:
+def _payer_balance_change(outcome: ReceiptOutcome, was_held: bool, amount: Decimal) -> Decimal:
     """Return the change in the payer's balance for an outcome.
 
     A hold reserves the amount immediately. A release then changes nothing, and any other ending
@@ -361,5 +359,5 @@ def _select_reason_code(reason: RejectReason | None, reported: Entry) -> str:
     return reason.code if reported.reason and reason.number in BY_NUMBER else reported.reason
 
 
-def _status_name(outcome: "ReceiptOutcome") -> str:
+def _status_name(outcome: ReceiptOutcome) -> str:
     return outcome.state if isinstance(outcome, Interim) else type(outcome).__name__.lower()

@@ -16,6 +16,8 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final, TypeVar
 
+from coincurve import PublicKey
+
 from tallystick.common.key_source import ExternalKey, parse_key_source
 from tallystick.network.wire.errors import OperationalError
 from tallystick.network.wire.ids import TxDigest
@@ -207,8 +209,6 @@ def _read_default_timeout() -> float:
 
 
 def _compress_public_key(encoded: bytes, name: str) -> bytes:
-    from coincurve import PublicKey
-
     # A SubjectPublicKeyInfo has the curve's OID, a bit string header of 3 bytes, and the point.
     _, curve_oid, bit_string = encoded.partition(bytes.fromhex("06052b8104000a"))
     try:

@@ -9,6 +9,8 @@ import secrets
 from pathlib import Path
 from typing import NoReturn
 
+from coincurve import PrivateKey
+
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet.core.approvals import Signer
@@ -37,8 +39,6 @@ class LocalSigner:
         Raises:
             BadKeystore: The value is not 32 bytes, is zero, or is not below the curve order.
         """
-        from coincurve import PrivateKey
-
         keystore.check_private_key(private_key)
         self._secret = PrivateKey(private_key)
         self.key: bytes = self._secret.public_key.format(compressed=True)

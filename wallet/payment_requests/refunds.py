@@ -209,7 +209,6 @@ def _build_refund(
     refund_reference: bytes,
     allow_hold: bool,
 ) -> Transaction:
-    """Return the unsigned refund."""
     fields: dict[str, Any] = {
         "account": wallet.account,
         "creditor": payer,
@@ -324,7 +323,6 @@ async def _fetch_entry_at_position(
 
 
 def _select_leg(entries: list[Entry], leg: int | None) -> Entry:
-    """Select the leg to refund among an account's entries for one payment."""
     received = [entry for entry in entries if entry.received]
     matching = [entry for entry in received if leg in (None, entry.leg)]
     if len(matching) == 1 or not received:

@@ -176,7 +176,6 @@ def _build_request_status(
     authorizations: Authorizations,
     cancelled: bool,
 ) -> RequestStatus:
-    """Derive a request's state and totals from its payments and open authorizations."""
     shares = {share.account: share.amount_minor for share in request.split}
     payee_share_minor = shares.get(request.payee, request.amount_minor)
     captured_ids = {(payment.entry.counterparty, payment.entry.id) for payment in payments}

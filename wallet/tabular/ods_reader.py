@@ -328,5 +328,4 @@ def _parse_displayed_number(value: Decimal, text: str) -> DisplayedNumber:
 
 
 def _round_as_displayed(value: Decimal, displayed: Decimal) -> Decimal:
-    """Round a cell's stored value to the number of decimal places of its displayed value."""
     return value.quantize(displayed, rounding=ROUND_HALF_UP)

@@ -175,7 +175,6 @@ def _unescape_text(text: str) -> str:
 
 
 def _read_styles(archive: ZipFile, part: str) -> list[_Style]:
-    """Return the cell styles in index order."""
     format_codes: dict[int, str] = {}
     struck_fonts: list[bool] = []
     styles: list[Mapping[str, str]] = []
@@ -279,7 +278,6 @@ def _parse_column_range(col: Mapping[str, str]) -> set[int]:
 
 
 def _get_style(book: _Workbook, attributes: Mapping[str, str], name: str) -> _Style:
-    """Return the cell style whose index is stored in the given XML attribute."""
     index = int(attributes.get(name, 0))
     return book.styles[index] if index < len(book.styles) else _Style()
 

@@ -12,6 +12,7 @@ responses.
 import asyncio
 import contextlib
 import math
+import ssl
 import time
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
@@ -29,8 +30,6 @@ from tallystick.wallet.transport.tls import (
 )
 
 if TYPE_CHECKING:
-    import ssl
-
     import aiohttp
 
 ANSWER_BYTES_MAX = bounds.FRAME_BYTES_MAX
@@ -177,7 +176,7 @@ class Endpoint:
     """Requests that are in flight or waiting for a connection."""
     paces: dict[str, Pace] = field(default_factory=dict, repr=False)
     gate: asyncio.Semaphore | None = field(default=None, repr=False)
-    context: "ssl.SSLContext | None" = field(default=None, repr=False)
+    context: ssl.SSLContext | None = field(default=None, repr=False)
     session: "aiohttp.ClientSession | None" = field(default=None, repr=False)
     keys: set[bytes] = field(default_factory=set, repr=False)
     """TLS key hashes of the nodes that have responded. A load balancer can have several."""
@@ -580,7 +579,7 @@ class Endpoints:
                 endpoint.session.detach()
             endpoint.session, endpoint.gate, endpoint.calls = None, None, 0
 
-    def _get_ssl_context(self, endpoint: Endpoint) -> "ssl.SSLContext":
+    def _get_ssl_context(self, endpoint: Endpoint) -> ssl.SSLContext:
         if endpoint.context is None:
             endpoint.context = create_pinned_tls_context(endpoint.entry.pins, self.credentials)
         return endpoint.context

@@ -3,19 +3,16 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from tallystick.network.ethereum.errors import UNAVAILABLE, RpcError
 from tallystick.wallet.errors import BadFile, Unreachable, Untrusted, WalletError
 from tallystick.wallet.history.books_http import NO_BOOKS, NO_BOOKS_HINT, REQUEST_TIMEOUT_S
-from tallystick.wallet.transport.endpoints import HttpAnswer, Silent
+from tallystick.wallet.transport.endpoints import Endpoints, HttpAnswer, Silent
 from tallystick.wallet.transport.responses import error_from_http_response, read_json
-
-if TYPE_CHECKING:
-    from tallystick.wallet.transport.endpoints import Endpoints
-    from tallystick.wallet.verification.response_checks import Checker
+from tallystick.wallet.verification.response_checks import Checker
 
 PATH: Final = "/v1/ethereum"
 
@@ -24,7 +21,7 @@ class EthereumBooks:
     """Sends one wallet's Ethereum JSON-RPC requests to the books service."""
 
     def __init__(
-        self, endpoints: "Endpoints", checker: "Checker", fetch_height: Callable[[], Awaitable[int]]
+        self, endpoints: Endpoints, checker: Checker, fetch_height: Callable[[], Awaitable[int]]
     ) -> None:
         """Create a JSON-RPC client for the books service.
 

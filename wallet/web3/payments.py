@@ -12,6 +12,8 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Final
 
 from tallystick.common.bounded_cache import BoundedCache
+from tallystick.network.ethereum.addresses import Holder
+from tallystick.network.ethereum.erc20 import AssetRegistry
 from tallystick.network.ethereum.errors import REFUSED, RpcError
 from tallystick.network.ethereum.json_objects import (
     Document,
@@ -28,9 +30,7 @@ from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import Denied, NotAccepted, OutcomeUnknown
 
 if TYPE_CHECKING:
-    from tallystick.network.ethereum.addresses import Holder
     from tallystick.network.ethereum.contract_calls import Order
-    from tallystick.network.ethereum.erc20 import AssetRegistry
     from tallystick.wallet.client import Wallet
 
 SENT_MAX: Final = 10_000
@@ -64,7 +64,7 @@ class SentPayment:
 class Payments:
     """Sends and tracks the payments of one web3 provider."""
 
-    def __init__(self, wallet: "Wallet", assets: "AssetRegistry") -> None:
+    def __init__(self, wallet: "Wallet", assets: AssetRegistry) -> None:
         self._wallet = wallet
         self._assets = assets
         self._sent: BoundedCache[bytes, SentPayment] = BoundedCache(limit=SENT_MAX)
@@ -73,9 +73,7 @@ class Payments:
         kept the signed bytes.
         """
 
-    async def pay(
-        self, order: "Order", payer: "Holder", payee: "Holder", nonce: int | None
-    ) -> bytes:
+    async def pay(self, order: "Order", payer: Holder, payee: Holder, nonce: int | None) -> bytes:
         """Send a payment and return its transaction hash.
 
         With a `nonce`, the payment is idempotent across all callers, and a repeat returns the
@@ -117,7 +115,7 @@ class Payments:
     async def _submit(
         self,
         order: "Order",
-        payee: "Holder",
+        payee: Holder,
         payment_id: PaymentId | None,
         on_signed: Callable[[Signed], None],
     ) -> Outcome | None:
@@ -192,9 +190,8 @@ def nonce_to_payment_id(nonce: int) -> PaymentId:
 
 
 def _build_pending_payment(
-    order: "Order", payer: "Holder", payee: "Holder", digest: bytes
+    order: "Order", payer: Holder, payee: Holder, digest: bytes
 ) -> EthereumPayment:
-    """Build a pending payment, with placeholders for its block fields."""
     return EthereumPayment(
         digest=digest,
         height=0,

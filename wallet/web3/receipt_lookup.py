@@ -14,13 +14,13 @@ from tallystick.network.ethereum.hex_encoding import parse_data
 from tallystick.network.ethereum.ledger_port import Block
 from tallystick.network.proofs.receipt_batches import BATCH_SIZE_MAX
 from tallystick.network.wire.blocks import compute_link
+from tallystick.wallet.core.outcomes import ReceiptOutcome
 from tallystick.wallet.errors import Denied, NotFound, Untrusted
 from tallystick.wallet.reads.token_rights import can_read_ledger
 from tallystick.wallet.transport.responses import read_json
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import ReceiptOutcome
     from tallystick.wallet.web3.books_rpc import EthereumBooks
 
 Place: TypeAlias = tuple[int, int]
@@ -119,7 +119,7 @@ class Proofs:
                     outcomes[_outcome_position(outcome)] = outcome
         return outcomes
 
-    async def _fetch_receipt(self, position: Place) -> "ReceiptOutcome | None":
+    async def _fetch_receipt(self, position: Place) -> ReceiptOutcome | None:
         height, index = position
         try:
             response = await self._books.get(f"/v1/receipts/{height}-{index}")
@@ -146,7 +146,7 @@ class Proofs:
         return self._reads_nodes
 
 
-def _outcome_position(outcome: "ReceiptOutcome") -> Place:
+def _outcome_position(outcome: ReceiptOutcome) -> Place:
     receipt = outcome.receipt
     return (0, 0) if receipt is None else (receipt.outcome.height, receipt.outcome.index)
 

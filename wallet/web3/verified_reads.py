@@ -25,6 +25,7 @@ from tallystick.network.ethereum.json_objects import (
     transaction_to_json,
 )
 from tallystick.network.wire.transactions.codec import unknown_kind_number
+from tallystick.wallet.core.outcomes import ReceiptOutcome
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.web3 import reported_payments
 from tallystick.wallet.web3.receipt_lookup import Proofs
@@ -38,7 +39,6 @@ from tallystick.wallet.web3.reported_payments import (
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
-    from tallystick.wallet.core.outcomes import ReceiptOutcome
     from tallystick.wallet.web3.address_owners import AddressVerifier
     from tallystick.wallet.web3.books_rpc import EthereumBooks
 
@@ -245,7 +245,6 @@ class VerifiedReads:
     async def _matches_filter(
         self, log: Document, proven: "Proven", log_filter: Mapping[str, Any]
     ) -> bool:
-        """Return whether an event log matches the filter."""
         contracts = _parse_filter_values(log_filter.get("address"), 20)
         from_height = _parse_block_number(log_filter.get("fromBlock"))
         to_height = _parse_block_number(log_filter.get("toBlock"))
@@ -285,7 +284,7 @@ def _log_position(proven: Proven) -> tuple[int, int]:
     return proven.payment.height, proven.payment.log_index
 
 
-def _has_unknown_transaction_type(outcome: "ReceiptOutcome") -> bool:
+def _has_unknown_transaction_type(outcome: ReceiptOutcome) -> bool:
     return (
         outcome.receipt is not None and unknown_kind_number(outcome.receipt.transaction) is not None
     )

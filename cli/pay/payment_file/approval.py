@@ -91,7 +91,6 @@ async def _is_with_approvers(wallet: Wallet, account: AccountId, lines: Sequence
 async def _prepare(
     wallet: Wallet, job: FileJob, lines: Sequence[Line], now_ms: int
 ) -> list[PaymentResult]:
-    """Prepare one account's lines as a batch, and return the result of each."""
     if len(lines) > BATCH_MAX:
         message = f"{job.file} needs approval, and has more than {BATCH_MAX:,} unpaid payments"
         raise BadFile(message, hint="Split the file, and keep its ids.")

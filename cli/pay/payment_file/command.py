@@ -49,10 +49,11 @@ from tallystick.cli.wallet_support.output import (
     EXIT_UNTRUSTED,
     EXIT_USAGE,
     Finished,
+    confirm_or_exit,
     escape_controls,
     exit_code_for_error,
+    exit_with_error,
     is_interactive,
-    show_json,
 )
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
@@ -63,7 +64,7 @@ from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFile
 from tallystick.wallet.core.retry_ids import line_as_sent
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.errors import NotAccepted, OutcomeUnknown, WalletError
+from tallystick.wallet.errors import BadFile, NotAccepted, OutcomeUnknown, WalletError
 from tallystick.wallet.transport.network_file import read_size_limited_file
 
 RESUME_HINT = "Run the same command again to resume. Nothing is paid twice."
@@ -88,7 +89,8 @@ def pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     payments = add_line_errors(payments, loader.skipped_lines)
     loader.directory.require_confirmation(job.payees, json)
     if loader.repeats and not json and is_interactive():
-        _confirm_new_payments()
+        refusal = "Nothing was sent. Remove the lines that are already paid."
+        confirm_or_exit("Are these new payments?", refusal)
     job.check_paths()
     run_progress = _send_payments(loader, payments.lines, json)
     results = run_progress.list_results(payments.lines)
@@ -213,7 +215,6 @@ def _send_payments(loader: PaymentFileLoader, lines: Sequence[Line], json: bool)
 
 
 async def _report_bank_declines(wallet: Wallet, results: Iterable[PaymentResult]) -> None:
-    """Print why the first declined payment was declined, if a bank's status is the cause."""
     for result in results:
         if isinstance(result, Rejected) and result.reason is RejectReason.DECLINED:
             if decline := await wallet.explain_decline(result):
@@ -419,30 +420,15 @@ def _exit_on_errors(job: FileJob, payments: PaymentFile, json: bool) -> None:
             for line_error in errors
         ]
         noun = "error" if len(errors) == 1 else "errors"
-        error = {
-            "code": "BAD_FILE",
-            "sentence": f"{job.file}: {len(errors)} {noun}; nothing was sent",
-            "hint": advice or "See the `faults` list.",
-        }
-        show_json({"error": error, "faults": error_rows})
-        raise typer.Exit(EXIT_USAGE)
+        message = f"{job.file}: {len(errors)} {noun}; nothing was sent"
+        summary = BadFile(message, hint=advice or "See the `faults` list.")
+        exit_with_error(summary, json, progress={"faults": error_rows})
     for line_error in errors[:SHOWN_MAX]:
         typer.secho(escape_controls(f"{job.file}: {line_error}"), fg="red", err=True)
     if len(errors) > SHOWN_MAX:
         typer.echo(f"… and {len(errors) - SHOWN_MAX} more; --json lists all", err=True)
     typer.echo(f"Nothing was sent. {advice}".strip(), err=True)
     raise typer.Exit(EXIT_USAGE)
-
-
-def _confirm_new_payments() -> None:
-    """Ask the user to confirm that payments whose ids were used before are really new, and exit if
-    the user declines.
-
-    Non-interactive runs skip this prompt and only get a warning.
-    """
-    if not typer.confirm("Are these new payments?", err=True):
-        typer.echo("Nothing was sent. Remove the lines that are already paid.", err=True)
-        raise typer.Exit(EXIT_USAGE)
 
 
 def _print_interrupted_summary(rows: Sequence[Mapping[str, object]]) -> None:
@@ -480,9 +466,6 @@ def _worst_exit_code(results: Sequence[PaymentResult]) -> int:
 
 @contextmanager
 def _show_progress(total: int, json: bool) -> Iterator[Callable[[int], None]]:
-    """Show a progress bar on standard error if it is a terminal, and yield a function that updates
-    it.
-    """
     from rich.console import Console
 
     console = Console(stderr=True)

@@ -149,7 +149,9 @@ def _build_preview_rows(
     for line, transaction, result in zip(
         payments.lines, earlier_transactions, results, strict=True
     ):
-        row = build_payment_row(line, terms) | _payee_name_field(line)
+        row = build_payment_row(line, terms)
+        if line.payee:  # given by name or bank details
+            row["payee_name"] = line.payee
         if result is None:
             row |= _state_from_journal(transaction, settled_heights)
         else:
@@ -174,13 +176,6 @@ def _show_rows(rows: Sequence[dict[str, Any]], columns: Sequence[str]) -> None:
     if len(rows) > SHOWN_MAX:
         typer.echo(f"… and {len(rows) - SHOWN_MAX} more; --json lists all")
     typer.echo()
-
-
-def _payee_name_field(line: Line) -> dict[str, str]:
-    """Return the `payee_name` JSON field for a payment whose payee was given by name or bank
-    details. Return an empty dict if the payee was given as an account id.
-    """
-    return {"payee_name": line.payee} if line.payee else {}
 
 
 def _state_from_journal(signed: Signed | None, settled: Mapping[bytes, int]) -> dict[str, Any]:

@@ -19,6 +19,7 @@ from tallystick.cli.pay.payment_file.journal import (
     Key,
     read_unverified_journal,
 )
+from tallystick.cli.pay.payment_file.lines import line_key
 from tallystick.cli.pay.payment_file.options import JOURNAL, RESULTS
 from tallystick.cli.pay.payment_file.results import read_result_rows
 from tallystick.network.wire.eip712 import Digester
@@ -182,10 +183,10 @@ def find_journal_matches(
     transaction's deadline.
     """
     matches = JournalMatches()
-    new_lines = [line for line in lines if _line_key(line) not in own_journal.signed]
+    new_lines = [line for line in lines if line_key(line) not in own_journal.signed]
     if not new_lines:
         return matches
-    file_keys = {_line_key(line) for line in lines}
+    file_keys = {line_key(line) for line in lines}
     by_id_and_intent: dict[tuple[Key, Intent], _EarlierPayment] = {}
     by_id: dict[Key, list[_EarlierPayment]] = defaultdict(list)
     other_id_index = _EarlierPaymentIndex()
@@ -198,7 +199,7 @@ def find_journal_matches(
                 by_id[entry.key].append(entry)
     for line in new_lines:
         candidates = (
-            by_id_and_intent.get((_line_key(line), intent))
+            by_id_and_intent.get((line_key(line), intent))
             for intent in _candidate_payment_details(line)
         )
         if match := next(filter(None, candidates), None):
@@ -207,14 +208,14 @@ def find_journal_matches(
             # settle while another run was sending it.
             is_id_reserved = now_ms <= match.payment.valid_until_ms + reserved_ms
             if digest in own_journal.settled or is_id_reserved:
-                matches.signed_elsewhere[_line_key(line)] = decode_signed(match.raw, digester)
+                matches.signed_elsewhere[line_key(line)] = decode_signed(match.raw, digester)
                 if height := own_journal.settled.get(digest) or match.settled.get(digest):
                     matches.settled[digest] = height
             else:
                 matches.repeated[line.number] = match.journal
             continue
-        if same_key_payments := by_id.get(_line_key(line)):
-            matches.id_conflicts[_line_key(line)] = _select_conflict(same_key_payments, digester)
+        if same_key_payments := by_id.get(line_key(line)):
+            matches.id_conflicts[line_key(line)] = _select_conflict(same_key_payments, digester)
             continue
         if similar_match := other_id_index.find(line):
             match, former_id = similar_match
@@ -311,10 +312,6 @@ def _read_ids_from_results(journal: Path) -> dict[bytes, str]:
         with suppress(Refused):
             id_texts[parse_id(row["id"])] = row["id"]
     return id_texts
-
-
-def _line_key(line: Line) -> Key:
-    return line.account, line.id
 
 
 def _candidate_payment_details(line: Line) -> tuple[Intent, Intent]:

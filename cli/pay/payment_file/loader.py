@@ -165,10 +165,9 @@ class PaymentFileLoader:
         return parse_payment_file(content, self.wallet.terms, *parse_args, resolve_payee)
 
     def _look_up_payees(self, payee_names: Sequence[str]) -> Mapping[str, Meant]:
-        async def find(wallet: Wallet) -> Mapping[str, Meant]:
-            return await wallet.books.payees.find(payee_names)
-
-        return self.wallet_options.run(find, key=False)
+        return self.wallet_options.run(
+            lambda wallet: wallet.books.payees.find(payee_names), key=False
+        )
 
     def check_against_network(self, payments: PaymentFile) -> PaymentFile:
         """Ask the network whether payments that this computer has no record of were already sent

@@ -192,7 +192,6 @@ def _choose_outcome(
 def _record_earlier_id_use(
     wallet: Wallet, line: Line, outcome: ReceiptOutcome, lookup: NetworkLookup
 ) -> None:
-    """Record in `lookup` what an earlier use of a line's id means: an error or its outcome."""
     transaction = decode_transaction(outcome)
     height = outcome.height
     sent_line = line_as_sent(line, PaymentId(transaction.id))

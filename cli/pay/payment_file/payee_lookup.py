@@ -14,7 +14,7 @@ from typing import Any, Final
 import typer
 
 from tallystick.cli.wallet_support.output import (
-    EXIT_USAGE,
+    confirm_or_exit,
     escape_controls,
     format_timestamp,
     is_interactive,
@@ -109,9 +109,7 @@ class Directory:
             origin = f"in the directory since {added_at}, by {row['by']}"
             line = f"{row['named']}: {row['payee']}, {row['account']} at {row['bank']} ({origin})"
             typer.echo(escape_controls(line), err=True)
-        if not typer.confirm(f"{mismatch_note}Are these the correct payees?", err=True):
-            typer.echo(
-                "Nothing was sent. Correct the file or the payee directory (tallystick payees).",
-                err=True,
-            )
-            raise typer.Exit(EXIT_USAGE)
+        confirm_or_exit(
+            f"{mismatch_note}Are these the correct payees?",
+            "Nothing was sent. Correct the file or the payee directory (tallystick payees).",
+        )
