@@ -290,14 +290,15 @@ async def test_incoming_return_cannot_be_returned(net, gateway_dir, books, uetr)
         assert await gateway.answers(build_message(uetr, RETURN, "50.00")) == ["RJCT AG09"]
 
 
+@pytest.mark.parametrize("source", [Word.LEDGER, Word.BOOKS])  # other books may have a gap
 async def test_books_service_still_reports_refusal_after_pruning(
-    net, gateway_dir, books, uetr, monkeypatch
+    net, gateway_dir, books, uetr, monkeypatch, source
 ):
     async def report_no_history(*_):
         return set(), False
 
     async def report_pruned(*_):
-        return NoOutcome(Word.LEDGER)
+        return NoOutcome(source)
 
     above_limit = str(uuid.uuid4())
     orders = (

@@ -45,7 +45,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import get_marker_note
 from tallystick.wallet.core.outcomes import Expired, Interim, ReceiptOutcome, Rejected, Settled
 from tallystick.wallet.errors import Archived, Unreachable, WalletError
-from tallystick.wallet.submission.used_ids import NoOutcome
+from tallystick.wallet.submission.used_ids import NoOutcome, Word
 
 LOOKUP_TIMEOUT_S: Final = 5.0
 """Timeout for one lookup on the nodes."""
@@ -200,7 +200,11 @@ class DuplicateCheck:
             earlier = to_earlier_transaction(outcome, self._wallet.now_ms())
             decline = None if earlier.note else await self._wallet.explain_decline(outcome)
             return replace(earlier, verdict=bank_decline_status(decline)) if decline else earlier
-        return None if outcome.ever else await self._look_up_in_database(account, payment_id)
+        if outcome.word is Word.MEMBERS:
+            return None
+        # The listed books service ignores an accepted gap, whose blocks this database may have.
+        indexed = await self._look_up_in_database(account, payment_id)
+        return None if outcome.ever and indexed and indexed.is_unknown else indexed
 
     async def _look_up_in_database(
         self, account: AccountId, payment_id: bytes
