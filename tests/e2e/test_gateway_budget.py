@@ -25,6 +25,8 @@ from tallystick.services.iso import api, worker
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.payment import duplicate_check
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data import vault
 from tallystick.testing import running_network
 from tallystick.wallet.transport.endpoints import Silent
@@ -215,3 +217,18 @@ async def test_retry_stores_no_record_again_while_the_other_bank_is_down(payer, 
         assert work.counts["encryptions"] == 0, work.describe()
         parts.processor._sender = sender
         assert await hub.process_messages() == ["ACSC"] * 2
+
+
+async def test_payment_whose_party_is_erased_on_the_way_is_not_paid_unscreened(payer, tmp_path):
+    async with serve_payer(payer, tmp_path, works=False, hand_over=False) as (hub, _):
+        running, keys = hub.gateway.worker, hub.gateway.worker._parts.vault
+        result = await hub.gateway.inbox._intake.ingest_request(build_payments(1)[0].encode())
+        running.accept(result)
+        ((row, _),) = result.messages
+        keys.destroy_keys(split_subject_ids(row.people)[:1])
+        for _ in range(2):  # from memory, and then from the store
+            await running._process_batch([row])
+        assert (
+            await running._parts.inquiries.ledger.before.find_earlier_transactions([row.key]) == {}
+        )
+        assert await hub.database.read(message_store.read_backlog) == (0, None)

@@ -32,7 +32,7 @@ from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.services.iso.store.stored_messages import split_subject_ids
-from tallystick.services.personal_data.vault import Vault
+from tallystick.services.personal_data.vault import SubjectErased, Vault
 
 INTERVAL_S: Final = 0.1
 UNWAITED_MAX: Final = 100
@@ -99,6 +99,9 @@ class MessageScreening:
     ) -> list[bytes]:
         """Store these payments' parties, and return the keys of the requests. Call this in the
         transaction that stores the signed payments, so that each of them has a request.
+
+        Raises:
+            SubjectErased: A payment can have no request, and would settle unscreened.
         """
         if not payments or not list_versions(connection, self._bank):
             return []
@@ -114,8 +117,11 @@ class MessageScreening:
             )
             for row, message in payments
         ]
-        add_requests(connection, self._vault, requests)
-        return [request.key for request in requests]
+        keys = add_requests(connection, self._vault, requests)
+        if len(keys) < len(requests):
+            self._vault.clear_cache()  # so that the next pass finds that message unreadable
+            raise SubjectErased("cannot screen a payment: one of its parties has just been erased")
+        return keys
 
     async def wait_for_large_batch(self, keys: Sequence[bytes]) -> None:
         """Wait until these requests are screened, if there are more than `UNWAITED_MAX`."""

@@ -70,8 +70,11 @@ def split_request_key(key: bytes) -> tuple[bytes, bytes]:
 
 def add_requests(
     connection: Connection, vault: Vault, requests: Sequence[ScreeningRequest]
-) -> None:
-    """Store requests, replacing any with the same keys. Those of erased people are dropped."""
+) -> list[bytes]:
+    """Store requests, replacing any with the same keys, and return the keys that were stored.
+
+    The requests of erased people are dropped.
+    """
     unerased_people = vault.filter_not_erased(
         person for request in requests for person in request.people
     )
@@ -80,7 +83,7 @@ def add_requests(
     }
     requests = list(requests_by_key.values())
     if not requests:
-        return
+        return []
     delete_requests(connection, [request.key for request in requests])
     ciphertexts = vault.encrypt_many(
         (
@@ -110,6 +113,7 @@ def add_requests(
         KIND,
         ((person, request.key) for request in requests for person in request.people),
     )
+    return list(requests_by_key)
 
 
 def load_requests(
