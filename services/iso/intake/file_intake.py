@@ -159,7 +159,7 @@ class Intake:
         """Validate and store the messages of an HTTP request, together with concurrent ones.
 
         Raises:
-            Refused: `is_overloaded` is set, and a small request has payments and no stored message.
+            Refused: `is_overloaded` is set, and a small request has only new payments.
         """
         if len(body) > SMALL_FILE_BYTES_MAX:
             return await self.ingest_file([body], is_request=True, traceparent=traceparent)
@@ -195,7 +195,7 @@ class Intake:
             for index, (messages, upload) in enumerate(files)
             if upload.is_overloaded
             and not any(message.faults for message in messages)
-            and any(map(is_payment_message, messages))
+            and all(is_payment_message(message) or is_summary(message) for message in messages)
         }
         if not keys:
             return {}

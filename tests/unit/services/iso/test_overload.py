@@ -51,14 +51,15 @@ async def test_five_times_the_capacity_keeps_the_rate_and_costs_one_read(gateway
 
 
 async def test_overload_refuses_no_resend_recall_or_invalid_request(gateway):
-    *stored, first, second = map(payment_xml, make_uetrs(CAPACITY + 2))
+    *stored, first, second, third = map(payment_xml, make_uetrs(CAPACITY + 3))
     originals = await post_together(gateway, stored)
     recall, mixed = sample_document("camt.056.001.08"), f"<All>{stored[1]}{second}</All>"
+    recall = f"<All>{third}{recall}</All>"
     results = await post_together(gateway, [stored[0], first, recall, mixed, "no XML"])
     assert isinstance(results.pop(1), Refused)
     assert [(result.new, result.repeated, bool(result.rejection)) for result in results] == [
         (0, originals[0].numbers, False),
-        (1, [], False),
+        (2, [], False),
         (1, originals[1].numbers, False),
         (0, [], True),
     ]
