@@ -2,7 +2,8 @@
 
 A call that takes too long continues in the background, and a later attempt collects its results.
 Until it ends, no further call goes to that bank. A gateway that hangs therefore delays only the
-messages that are addressed to it.
+messages that are addressed to it. One that is merely busy gets more time, because every postponed
+payment costs another pass through the worker.
 """
 
 import asyncio
@@ -24,6 +25,8 @@ from tallystick.services.iso.store.interbank_store import Row
 WAIT_S: Final = 2.0
 """How long the caller waits for a call, plus `WAIT_PER_MESSAGE_S` for each message in it."""
 WAIT_PER_MESSAGE_S: Final = 0.01
+BUSY_S: Final = 10.0
+"""For this long after a bank has accepted a message, the caller waits a second `WAIT_S` for it."""
 RESULT_TTL_S: Final = 180.0
 """How long after the start of a background call its results may be used."""
 
@@ -95,6 +98,7 @@ class _BackgroundCalls(Generic[M, R]):
         """The bank of each call that continues in the background."""
         self._results: dict[Hashable, tuple[float, R | DeliveryFailure]] = {}
         """Results of background calls by message, each with the time when it expires."""
+        self._busy_until_s: dict[int, float] = {}
 
     async def run(
         self,
@@ -105,16 +109,18 @@ class _BackgroundCalls(Generic[M, R]):
         """Send messages to a bank, wait for a limited time, and return a result for each message in
         order. A message that is still unanswered gets a temporary failure.
         """
+        keys = [(bank, self._get_key(message)) for message in messages]
+        extra_s = await self._wait_for_busy_bank(bank, keys)
         now_s = time.monotonic()
         self._results = {key: entry for key, entry in self._results.items() if entry[0] > now_s}
-        keys = [(bank, self._get_key(message)) for message in messages]
         results = {key: self._results.pop(key)[1] for key in keys if key in self._results}
         unsent = {key: item for key, item in zip(keys, messages, strict=True) if key not in results}
         if unsent and bank not in self._overdue.values():
             task = asyncio.ensure_future(call(list(unsent.values())))
             self.running.add(task)
-            task.add_done_callback(self.running.discard)
-            await asyncio.wait([task], timeout=self._wait_s + WAIT_PER_MESSAGE_S * len(unsent))
+            task.add_done_callback(partial(self._end_call, bank))
+            timeout_s = self._wait_s + extra_s + WAIT_PER_MESSAGE_S * len(unsent)
+            await asyncio.wait([task], timeout=timeout_s)
             if task.done():
                 results |= zip(unsent, task.result(), strict=True)
             else:
@@ -123,6 +129,22 @@ class _BackgroundCalls(Generic[M, R]):
                     partial(self._store_late_results, list(unsent), now_s + RESULT_TTL_S)
                 )
         return [results.get(key, _NO_RESPONSE_YET) for key in keys]
+
+    async def _wait_for_busy_bank(self, bank: int, keys: Sequence[Hashable]) -> float:
+        """Spend a busy bank's extra time on its background calls, and return what is left."""
+        start_s = time.monotonic()
+        if start_s >= self._busy_until_s.get(bank, 0.0):
+            return 0.0
+        overdue = [task for task, other_bank in self._overdue.items() if other_bank == bank]
+        if overdue and any(key not in self._results for key in keys):
+            await asyncio.wait(overdue, timeout=self._wait_s)
+        return max(0.0, start_s + self._wait_s - time.monotonic())
+
+    def _end_call(self, bank: int, task: asyncio.Future[list[R | DeliveryFailure]]) -> None:
+        self.running.discard(task)
+        results = [] if task.cancelled() or task.exception() else task.result()
+        if any(not isinstance(result, DeliveryFailure) for result in results):
+            self._busy_until_s[bank] = time.monotonic() + BUSY_S
 
     def _store_late_results(
         self,

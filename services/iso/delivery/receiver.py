@@ -123,6 +123,8 @@ class EnvelopeReceiver:
         self._shapes_by_bank: dict[int, ShapeCache] = {}
         self._read_slots = asyncio.Semaphore(CONCURRENT_READS_MAX)
         self._processing_slots = asyncio.Semaphore(CONCURRENT_ENVELOPES_MAX)
+        self._responses: dict[bytes, asyncio.Future[bytes]] = {}
+        """The response to each envelope in progress, which is cancelled if that fails."""
 
     async def handle(self, request: web.Request) -> web.Response:
         """Handle an HTTP request that carries encrypted messages from another bank's gateway, and
@@ -134,8 +136,7 @@ class EnvelopeReceiver:
             async with self._read_slots, asyncio.timeout(READ_TIMEOUT_S):
                 body = await _read_body(request)
             trace_lines = request.headers.getall(trace_header.HEADER, [])
-            async with self._processing_slots:
-                response_body = await self.process_envelope(body, trace_lines)
+            response_body = await self._process_once(body, trace_lines)
         except TimeoutError:
             return problem(
                 RejectReason.NOT_READY,
@@ -146,6 +147,20 @@ class EnvelopeReceiver:
         except OperationalError as error:
             return problem(RejectReason.NOT_READY, str(error))
         return web.Response(body=response_body, content_type="application/octet-stream")
+
+    async def _process_once(self, body: bytes, trace_lines: Sequence[str]) -> bytes:
+        """Process an envelope. A copy that the sender hedges with shares the first one's result."""
+        while (response := self._responses.get(body)) is not None:
+            await asyncio.wait([response])
+            if not response.cancelled():
+                return response.result()
+        response = self._responses[body] = asyncio.get_running_loop().create_future()
+        try:
+            async with self._processing_slots:
+                response.set_result(await self.process_envelope(body, trace_lines))
+            return response.result()
+        finally:
+            self._responses.pop(body).cancel()
 
     async def process_envelope(self, body: bytes, trace_lines: Sequence[str] = ()) -> bytes:
         """Validate an envelope, store the accepted messages durably, and return the encoded

@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from tallystick.services.iso.delivery import handovers, peer_client
+from tallystick.network.wire.errors import OperationalError
+from tallystick.services.iso.delivery import handovers, peer_client, receiver
 from tallystick.services.iso.delivery.handovers import TimeLimitedSender
 from tallystick.services.iso.delivery.sender import (
     DeliveryFailure,
@@ -59,6 +60,25 @@ async def test_slow_call_continues_and_result_is_reused():
     assert sender.called == [SLOW, QUICK]
 
 
+@pytest.mark.parametrize("is_busy", [True, False])
+async def test_only_a_bank_that_has_just_accepted_messages_is_waited_for(monkeypatch, is_busy):
+    monkeypatch.setattr(handovers, "BUSY_S", 3_600 if is_busy else 0, raising=False)
+    sender = FakeSender()
+    background = TimeLimitedSender(sender, wait_s=0)
+    sender.responds.set()
+    assert await background.hand_over(SLOW, make_payments(b"1")) == [b"root"]
+    sender.responds.clear()
+    assert is_postponed(await background.hand_over(SLOW, make_payments(b"2")))
+    background._payments._wait_s = 3_600
+    calls = [background.hand_over(SLOW, make_payments(id_)) for id_ in (b"2", b"3")]
+    pending = asyncio.gather(*calls)
+    await asyncio.sleep(0)
+    sender.responds.set()
+    assert list(map(is_postponed, await pending)) == [not is_busy] * 2
+    assert len(sender.called) == 2 + is_busy
+    await background.close()
+
+
 async def test_result_is_not_reused_for_other_payee():
     sender = FakeSender()
     background = TimeLimitedSender(sender, wait_s=0)
@@ -96,3 +116,44 @@ async def test_envelope_that_a_frozen_instance_has_taken_is_sent_again(
         (result,) = await alder.sender.hand_over(BIRCH, [payment])
         thawed.set()
         assert isinstance(result, bytes)
+
+
+@pytest.mark.parametrize("first_fails", [False, True])
+async def test_hedged_envelope_is_processed_again_only_if_the_first_copy_fails(
+    fake_ledger, tmp_path, monkeypatch, first_fails
+):
+    async def read_and_count(request):
+        bodies.append(await read_body(request))
+        if len(bodies) == 2:
+            has_copy.set()
+        return bodies[-1]
+
+    async def process_slowly(body, trace_lines):
+        processed.append(body)
+        is_first = len(processed) == 1
+        await has_copy.wait()
+        if first_fails and is_first:
+            raise OperationalError("the database is unavailable")
+        return await process(body, trace_lines)
+
+    bodies, processed, has_copy, read_body = [], [], asyncio.Event(), receiver._read_body
+    monkeypatch.setattr(peer_client, "HEDGE_DELAYS_S", [])
+    monkeypatch.setattr(receiver, "_read_body", read_and_count)
+    payment = make_outbound_payment(
+        fake_ledger, *map(fake_ledger.get_root_holder, (ALDER, BIRCH)), 1
+    )
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        process, post = birch.receiver.process_envelope, alder.sender.client.post_envelope
+
+        async def post_twice(*arguments):
+            copies = post(*arguments), post(*arguments)
+            responses = await asyncio.gather(*copies, return_exceptions=True)
+            (response,) = {item for item in responses if isinstance(item, bytes)}
+            return response
+
+        birch.receiver.process_envelope = process_slowly
+        alder.sender.client.post_envelope = post_twice
+        (result,) = await alder.sender.hand_over(BIRCH, [payment])
+        assert isinstance(result, bytes)
+        assert len(processed) == 1 + first_fails
+        assert not birch.receiver._responses
