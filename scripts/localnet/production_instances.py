@@ -48,6 +48,8 @@ defaults
   timeout client 1h
   timeout server 1h
 """
+_RELAY: Final = "  retries 0\n  server target {}\n"
+"""With retries, a stopped server's port would hang for seconds instead of refusing connections."""
 _CHECK: Final = "check check-ssl verify none inter 1s fall 1 rise 1"
 
 
@@ -178,7 +180,7 @@ class RedundantBank(ProductionBank):
             relay_ports = {target: free_port + index for index, target in enumerate(targets)}
             free_port += len(targets)
             self.instances.append(BankInstance(self.party, name, relay_ports))
-            routes = {port: f"  server target {target}\n" for target, port in relay_ports.items()}
+            routes = {port: _RELAY.format(target) for target, port in relay_ports.items()}
             self._start_proxy(f"relay {name}", routes)
         routes = dict.fromkeys(ports, "  option httpchk GET /readyz?scope=instance\n")
         for instance in self.instances:
