@@ -4,6 +4,7 @@ The position moves by compare-and-set in the transaction that adds the entries, 
 has been superseded adds nothing.
 """
 
+import math
 import time
 from collections.abc import Sequence
 from typing import Final
@@ -35,12 +36,11 @@ class NotificationOutbox:
         self._saved: LedgerPosition | None = None
         self._position: LedgerPosition | None = None
         """Ahead of `_saved` after blocks without a notification."""
-        self._used_s = 0.0
+        self._published_s = -math.inf
 
     async def position(self) -> LedgerPosition | None:
         """Return the position to continue from, or None if there has never been one."""
-        previous_s, self._used_s = self._used_s, time.monotonic()
-        if self._position is None or self._used_s - previous_s > UNUSED_S_MAX:
+        if self._position is None or time.monotonic() - self._published_s > UNUSED_S_MAX:
             self._position = None
             await self._database.read(_require_room)  # before a batch is built in vain
             saved = await self._database.read(_read_position)
@@ -49,7 +49,7 @@ class NotificationOutbox:
 
     async def publish(self, files: Sequence[ReportFile], until: LedgerPosition) -> None:
         """Add the notifications up to a position, or raise `OperationalError`."""
-        saved = self._saved
+        saved, self._published_s = self._saved, time.monotonic()
         if not files and saved is not None and until.height - saved.height < UNSAVED_BLOCKS_MAX:
             self._position = until
             return
