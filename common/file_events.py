@@ -27,8 +27,13 @@ def watch_path(path: Path, on_change: Callable[[], None]) -> Iterator[None]:
         mask = _IN_MOVED_TO | _IN_CREATE if path.is_dir() else _IN_MODIFY
         if libc.inotify_add_watch(descriptor, os.fsencode(path), mask) < 0:
             raise OSError(ctypes.get_errno(), "cannot add an inotify watch")
-        loop.add_reader(descriptor, lambda: (os.read(descriptor, 65_536), on_change()))
+        loop.add_reader(descriptor, _consume_events, descriptor, on_change)
         yield
     finally:
         loop.remove_reader(descriptor)
         os.close(descriptor)
+
+
+def _consume_events(descriptor: int, on_change: Callable[[], None]) -> None:
+    os.read(descriptor, 65_536)
+    on_change()

@@ -1,8 +1,9 @@
 """The `tallystick compliance` commands, which set up one bank's controls and check them."""
 
 import asyncio
+from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated
 
 import typer
 
@@ -18,6 +19,14 @@ from tallystick.wallet.errors import WalletError
 
 compliance_app = top_level_group("compliance")
 compliance_app.callback()(check_model_library)
+
+
+class IfMissing(StrEnum):
+    """What happens to a payment that could not be screened."""
+
+    HOLD = "hold"
+    REJECT = "reject"
+    REPORT = "report"
 
 
 Officers = Annotated[
@@ -69,7 +78,7 @@ AttesterKey = Annotated[
     ),
 ]
 Missing = Annotated[
-    Literal["hold", "reject", "report"] | None,
+    IfMissing | None,
     typer.Option(
         help="What happens to a payment that could not be screened. New rules hold it; existing "
         "rules change only if this is given."
@@ -120,7 +129,7 @@ def init(
             service_token=service_token,
             attester_key=attester_key,
             listen=listen,
-            if_missing=if_missing or "",
+            if_missing=if_missing.value if if_missing else "",
             train_model=not no_model,
             is_confirmed=yes,
         )

@@ -1,7 +1,8 @@
 """The options that describe a history file, shared by the fraud commands that read one."""
 
+from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 import typer
 
@@ -9,9 +10,21 @@ from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.network.wire.errors import OperationalError
 from tallystick.services.fraud.history.reader import HistoryOptions
 
+_PANEL: Final = "History file"
+
+
+class DayOrder(StrEnum):
+    """The order of day, month and year in a date."""
+
+    DMY = "dmy"
+    MDY = "mdy"
+
+
 History = Annotated[
     Path | None,
-    typer.Option("--history", help="CSV or Parquet file of the bank's payments."),
+    typer.Option(
+        "--history", help="CSV or Parquet file of the bank's payments.", rich_help_panel=_PANEL
+    ),
 ]
 Columns = Annotated[
     list[str] | None,
@@ -19,30 +32,42 @@ Columns = Annotated[
         "--column",
         metavar="FIELD=HEADER",
         help="The column that holds a field, such as payer='Debit account'. Repeatable.",
+        rich_help_panel=_PANEL,
     ),
 ]
-Asset = Annotated[str, typer.Option("--asset", help="Currency of rows that name none.")]
+Asset = Annotated[
+    str, typer.Option("--asset", help="Currency of rows that name none.", rich_help_panel=_PANEL)
+]
 TimeZone = Annotated[
     str,
     typer.Option(
         "--time-zone",
         help="Zone of times without an offset, such as Europe/Berlin. UTC if omitted.",
+        rich_help_panel=_PANEL,
     ),
 ]
 DateOrder = Annotated[
-    Literal["dmy", "mdy"] | None,
-    typer.Option("--date-order", help="How to read 03/04/2027 if no date in the file shows it."),
+    DayOrder | None,
+    typer.Option(
+        "--date-order",
+        help="How to read 03/04/2027 if no date in the file shows it.",
+        rich_help_panel=_PANEL,
+    ),
 ]
 Encoding = Annotated[
     str,
     typer.Option(
-        "--encoding", help="Encoding of a file that is not Unicode. Windows-1252 if omitted."
+        "--encoding",
+        help="Encoding of a file that is not Unicode. Windows-1252 if omitted.",
+        rich_help_panel=_PANEL,
     ),
 ]
 SkipBadRows = Annotated[
     bool,
     typer.Option(
-        "--skip-bad-rows", help="List invalid rows on standard error and continue without them."
+        "--skip-bad-rows",
+        help="List invalid rows on standard error and continue without them.",
+        rich_help_panel=_PANEL,
     ),
 ]
 Before = Annotated[
@@ -51,11 +76,14 @@ Before = Annotated[
         "--before",
         metavar="DATE",
         help="Train only on earlier payments, so that later ones can be used for evaluation.",
+        rich_help_panel=_PANEL,
     ),
 ]
 NoSynthetic = Annotated[
     bool,
-    typer.Option("--no-synthetic", help="Train without the synthetic populations."),
+    typer.Option(
+        "--no-synthetic", help="Train without the synthetic populations.", rich_help_panel=_PANEL
+    ),
 ]
 Since = Annotated[
     str,
@@ -63,12 +91,17 @@ Since = Annotated[
         "--since",
         metavar="DATE",
         help="Evaluate payments from this date on. Earlier ones only build up account history.",
+        rich_help_panel=_PANEL,
     ),
 ]
 Alerts = Annotated[
     float,
     typer.Option(
-        "--alerts", min=0.001, max=100, help="Percentage of payments that officers can review."
+        "--alerts",
+        min=0.001,
+        max=100,
+        help="Percentage of payments that officers can review.",
+        rich_help_panel=_PANEL,
     ),
 ]
 
@@ -107,11 +140,14 @@ def _build_history_options(
     def report_warning(message: str) -> None:
         typer.echo(f"warning: {message}", err=True)
 
+    order: Literal["", "dmy", "mdy"] = ""
+    if date_order is not None:
+        order = "dmy" if date_order is DayOrder.DMY else "mdy"
     return HistoryOptions(
         parse_column_options(columns),
         asset,
         time_zone,
-        date_order or "",
+        order,
         encoding,
         report_skipped_row if skip_bad_rows else None,
         report_warning,

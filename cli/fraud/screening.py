@@ -2,8 +2,9 @@
 
 from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
+from enum import StrEnum
 from pathlib import Path
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 import typer
@@ -48,7 +49,13 @@ Threshold = Annotated[
 ]
 
 
-ListFormat = Literal["ofac-sdn", "ofac-consolidated", "un", "opensanctions"]
+class ListFormat(StrEnum):
+    """The formats in which lists are published."""
+
+    OFAC_SDN = "ofac-sdn"
+    OFAC_CONSOLIDATED = "ofac-consolidated"
+    UN = "un"
+    OPENSANCTIONS = "opensanctions"
 
 
 @screening_app.command("import")
@@ -73,7 +80,7 @@ def import_(
     """Import a sanctions list. The fraud service then screens pending payments and the whole
     directory again. `status` shows when the list is in force.
     """
-    if list_format == "opensanctions" and not name:
+    if list_format is ListFormat.OPENSANCTIONS and not name:
         fail("OpenSanctions publishes many lists; name this one, for example --name eu")
 
     if " " in name.strip():
@@ -83,7 +90,7 @@ def import_(
         books: Books, bank_id: int, _: FraudConfig
     ) -> tuple[ListVersion, bool, tuple[str, ...]]:
         parsed_list = READERS[list_format](path)
-        list_name = name.strip().lower() or list_format
+        list_name = name.strip().lower() or list_format.value
         version, is_new = await books.database.write_durably(
             import_list, bank_id, list_name, parsed_list, unix_ms(), force=force
         )

@@ -407,7 +407,9 @@ class ScoredSubmitter:
             if failure := self.rules.find_attestation_error(transaction):
                 self._report_failure(service_name, failure)
                 return {}
-        raws = {item.id: raw for raw, item in transactions.items() if item.id in digests}
+        raws: dict[bytes, bytes] = {
+            item.id: raw for raw, item in transactions.items() if item.id in digests
+        }
         if not raws:
             return {}
         payments = {

@@ -48,8 +48,7 @@ def attach_gateway_messages(
     """Set `message` in each of these visible entries that has one."""
     if snapshot.messages is None or viewer.staff_bank is None:
         return tuple(entries)
-    line_accounts = {entry.account for entry in entries if isinstance(entry, Line)}
-    owners = load_parties_by_account(snapshot, line_accounts)
+    owners = load_parties_by_account(snapshot, _collect_line_accounts(entries))
     keys = [_entry_payment_key(entry, owners) for entry in entries]
     keyed_entries = [
         (entry, key) for entry, key in zip(entries, keys, strict=True) if key is not None
@@ -89,6 +88,10 @@ def payment_key(
     """Return the key under which `read_messages` returns a payment's message."""
     sides = payer.account, payer.participant, payee.account, payee.participant
     return PaymentKey(id_, *sides, asset.code, amount_minor)
+
+
+def _collect_line_accounts(entries: Sequence[Line | IndexedPayment]) -> set[bytes]:
+    return {entry.account for entry in entries if isinstance(entry, Line)}
 
 
 def _entry_payment_key(

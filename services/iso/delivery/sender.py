@@ -372,7 +372,9 @@ def _verify_response(
         Refused: An acknowledgement is invalid.
     """
     messages = _index_messages(batch)
-    results = {item.id: DeliveryFailure(item.code, item.sentence) for item in response.not_taken}
+    results: dict[bytes, DeliveryFailure] = {
+        item.id: DeliveryFailure(item.code, item.sentence) for item in response.not_taken
+    }
     for accepted in response.taken:
         message = messages.get(accepted.id)
         if message is None or not _is_acknowledged(accepted, message, own_descriptor, descriptor):

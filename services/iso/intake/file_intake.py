@@ -224,7 +224,12 @@ class Intake:
     async def _store_group(self, files: Sequence[_SmallFile]) -> list[IntakeResult]:
         """Store and release all of these files in one transaction, or raise `BadFile`."""
         await self._begin_file()
-        insert = partial(self._database.write_durably, self._insert_released)
+
+        async def insert(
+            messages: Sequence[NewMessage], expects_new: bool = False
+        ) -> tuple[dict[bytes, message_store.MessageRow], bool]:
+            return await self._database.write_durably(self._insert_released, messages, expects_new)
+
         legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
         batch = [message for file in files for message in file.messages]
         parents = (file.upload.traceparent for file in files for _ in file.messages)
