@@ -85,7 +85,7 @@ def read_payment_parties(
     payments: Sequence[PaymentToScreen],
     holders: AccountHolders | None = None,
     reuse: EntryReuse | None = None,
-    requests: Sequence[ScreeningRequest] = (),
+    requests: Sequence[ScreeningRequest] | None = None,
 ) -> list[list[ScreenedParty]]:
     """Return every party that the bank associates with each of its payments. Their `requests` are
     loaded unless the caller has them.
@@ -93,7 +93,7 @@ def read_payment_parties(
     holders = holders or AccountHolders(snapshot)
     connection = snapshot.connection
     keys = [payment.request_key for payment in payments]
-    requests = requests or load_requests(connection, vault, keys)
+    requests = load_requests(connection, vault, keys) if requests is None else requests
     request_parties = {request.key: request.parties for request in requests}
     accounts = {
         account for payment in payments for account in (payment.payer, *payment.counterparties)

@@ -46,7 +46,7 @@ class PaymentParties(NamedTuple):
 
     parties: list[ScreenedParty]
     is_complete: bool
-    """Whether every party that needs a name has one."""
+    """Whether every party that needs a name has one, and no name was lost to an erasure."""
     request: ScreeningRequest | None = None
     """The credential's name, if it must be kept so that a pending payment can be rescreened."""
 
@@ -70,9 +70,12 @@ def read_named_parties(
     holder_by_account = holders.load(
         account for payment in payments for account in (payment.payer, *payment.counterparties)
     )
-    parties_by_payment = read_payment_parties(snapshot, vault, bank, payments, holders, reuse)
+    keys = [payment.request_key for payment in payments]
+    stored = screening_requests.load_requests(snapshot.connection, vault, keys)
+    unreadable_keys = {request.key for request in stored if not request.is_readable}
+    all_parties = read_payment_parties(snapshot, vault, bank, payments, holders, reuse, stored)
     results = []
-    for payment, stored_parties in zip(payments, parties_by_payment, strict=True):
+    for payment, stored_parties in zip(payments, all_parties, strict=True):
         # A message names the customers behind the banks' accounts, and the banks themselves.
         has_message = any(party.account is None for party in stored_parties)
         named_accounts = {party.account for party in stored_parties}
@@ -91,7 +94,7 @@ def read_named_parties(
             if party not in parties:
                 parties.append(party)
                 request = _build_request(payment, party, certified_name.keep_until_ms)
-        is_complete = True
+        is_complete = payment.request_key not in unreadable_keys
         for account in (*payment.counterparties, payment.payer):
             if has_message or account in named_accounts:
                 continue
@@ -117,6 +120,8 @@ def store_certified_names(
     }
     for request in requests:
         stored_request = requests_by_key.get(request.key, request)
+        if not stored_request.is_readable:  # replacing it would hide that names are missing
+            continue
         parties = tuple(dict.fromkeys((*stored_request.parties, *request.parties)))
         people = tuple(dict.fromkeys(vault.get_or_create_person(*party.marks) for party in parties))
         until_ms = max(stored_request.until_ms, request.until_ms)

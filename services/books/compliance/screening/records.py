@@ -58,7 +58,7 @@ def _erase_screening_data(connection: Connection, subject: DataSubject) -> int:
     connection.execute(delete(STOPPED).where(STOPPED.c.digest.not_in(select(BLOCKED.c.digest))))
     count = connection.execute(delete(HITS).where(is_subject)).rowcount
     keys = find_linked_records(connection, screening_requests.KIND, subject.ids)
-    screening_requests.delete_requests(connection, keys)
+    screening_requests.erase_requests(connection, keys)
     return count + len(keys)
 
 

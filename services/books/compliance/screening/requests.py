@@ -200,6 +200,18 @@ def delete_requests(connection: Connection, keys: Sequence[bytes]) -> None:
     unlink_records(connection, KIND, keys)
 
 
+def erase_requests(connection: Connection, keys: Sequence[bytes]) -> None:
+    """Erase the requests of a data subject. That of an outgoing payment stays, empty and
+    unreadable, until it expires, because the payment could be found clear without a request.
+    """
+    is_outgoing = REQUESTS.c.position.is_(None) & REQUESTS.c.commitment.is_(None)
+    emptied = {"people": bytes(ID_BYTES), "sealed": b""}  # an id that has no key
+    for batch in batched(keys):
+        connection.execute(update(REQUESTS).where(REQUESTS.c.key.in_(batch), is_outgoing), emptied)
+        connection.execute(_DELETE.where(~is_outgoing), {"keys": batch})
+    unlink_records(connection, KIND, keys)
+
+
 def _read_requests(
     connection: Connection, vault: Vault, statement: Select[Any], **parameters: object
 ) -> list[ScreeningRequest]:

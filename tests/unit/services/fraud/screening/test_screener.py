@@ -275,7 +275,9 @@ async def test_screened_names_do_not_leak_and_can_be_erased(bank, parties, tmp_p
     with pytest.raises(OperationalError, match="review is open"):
         await erase_subject(bank.books, KINDS, subject, wait_s=0)
     await bank.database.write_durably(delete_records, KINDS, subject)
-    assert [await read_rows(bank, table) for table in (HITS, BLOCKED, REQUESTS)] == [[], [], []]
+    assert [await read_rows(bank, table) for table in (HITS, BLOCKED)] == [[], []]
+    (request,) = await read_rows(bank, REQUESTS)
+    assert (request.people, request.sealed) == (bytes(16), b"")
 
 
 async def test_birth_date_in_directory_rules_out_namesake(bank, parties):
