@@ -233,6 +233,7 @@ def list_values(history: History, troubled: History) -> dict[str, Sequence[objec
         "wait_ms": [0],
         "read": ["local"],
         "batches": ["once"],
+        "bulk": ["1"],
         "form": ["note"],
         "order": ["oldest"],
         "decimal": ["comma"],

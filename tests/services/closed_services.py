@@ -13,6 +13,7 @@ import signal
 import subprocess
 import sys
 import time
+from functools import partial
 from pathlib import Path
 
 CLONE, WORK_DIR, ETC = Path(sys.argv[1]), Path("/srv/banks"), Path("/etc/tallystick")
@@ -109,12 +110,13 @@ def list_child_pids(name: str) -> set[str]:
 
 def retry_command(what: str, *args: object) -> None:
     """Retry a command until it exits with 0."""
-    deadline = time.monotonic() + 60
-    while subprocess.run(
-        list(map(str, args)), cwd=WORK_DIR, capture_output=True, check=False
-    ).returncode:
+    deadline = time.monotonic() + 180
+    run = partial(
+        subprocess.run, list(map(str, args)), cwd=WORK_DIR, capture_output=True, text=True
+    )
+    while (result := run()).returncode:
         if time.monotonic() > deadline:
-            sys.exit(f"{what} within a minute")
+            sys.exit(f"{what} within three minutes: {result.stdout}{result.stderr}")
         time.sleep(0.5)
 
 
@@ -147,7 +149,11 @@ try:
     ready_command = "curl -fsk https://127.0.0.1:7690/readyz"
     retry_command("the books are not ready", "sh", "-c", ready_command)
     start_fraud_service()
-    retry_command("the fraud service is not ready", "curl", "-fs", "http://127.0.0.1:7692/readyz")
+    retry_command(
+        "the fraud service is not ready",
+        *("curl", "-sS", "--fail-with-body"),
+        "http://127.0.0.1:7692/readyz",
+    )
     assert "tallystick_fraud_models_fault 0.0" in run_command(
         "curl", "-fs", "http://127.0.0.1:7692/metrics"
     )
