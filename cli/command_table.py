@@ -66,7 +66,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             "instructions.commands:authorize", "Reserve funds that the payee can capture later."
         ),
         "capture": Entry(
-            "instructions.commands:capture", "Take all or part of an authorized amount."
+            "instructions.commands:capture", "Capture all or part of an authorized amount."
         ),
         "void": Entry(
             "instructions.commands:void", "End an authorization and return its funds to the payer."
@@ -80,7 +80,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
     },
     "Treasury": {
         "queue": Entry(
-            "queue.commands:app", "Send and manage a bank's payments that wait for funds."
+            "queue.commands:app", "Send and manage payments that queue until funds arrive."
         ),
         "calendar": Entry(
             "calendar.commands:app", "Show, set and extend an asset's business days."
@@ -93,12 +93,12 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
     "Compliance": {
         "compliance": Entry(
             "compliance.commands:compliance_app",
-            "Set up a bank's screening and monitoring, and check them.",
+            "Set up and check a bank's screening and monitoring.",
             extra=FRAUD,
         ),
         "holds": Entry("waiting.commands:app", "List, release and deny payments held for review."),
         "controls": Entry(
-            "controls.commands:app", "Restrict accounts, link customers and seize money."
+            "controls.commands:app", "Restrict accounts, link customers and seize funds."
         ),
         "rules": Entry(
             "rules.commands:rules_app", "Test proposed AML limits against past payments."
@@ -212,7 +212,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
         ),
         "why-stalled": Entry(
             "node.diagnostics:why_stalled",
-            "Show which validators the node is waiting for, since when, and what would unblock it.",
+            "Show which validators the node is waiting for, for how long, and how to unblock it.",
         ),
         "doctor": Entry(
             "doctor.commands:doctor",

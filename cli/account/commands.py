@@ -112,8 +112,9 @@ def replace_seed(
 ) -> None:
     """Replace the secret seed that hides an account's balances from other banks.
 
-    Every bank runs this once for its root account, whose first seed is in the genesis file.
-    Pending payments are unaffected. Keep the receipt and any approval file within your bank.
+    Every bank must run this command once for its root account, because that account's initial seed
+    is in the genesis file. Pending payments are unaffected. Keep the receipt and any approval file
+    within your bank.
     """
     sender.call(Wallet.replace_seed, holder=holder or None)
 

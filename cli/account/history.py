@@ -84,8 +84,8 @@ def history(
     """List an account's payments, newest first.
 
     Shows the balance after each payment, and the reason if a payment did not settle. An amount in
-    parentheses belongs to a payment that moved no money. The ISO 20022 gateway's markers are listed
-    only with --json.
+    parentheses means that the payment moved no money. The ISO 20022 gateway's marker transactions
+    are listed only with --json.
     """
 
     async def fetch_entries(wallet: Wallet) -> list[Entry]:
@@ -148,7 +148,7 @@ def statement(
     """Show an account statement for a period.
 
     Prints each asset's opening balance, settled credits and debits, closing balance, and any change
-    in reserved funds. With --out, saves every payment.
+    in reserved funds. Pass --out to save the individual payments to a file.
     """
 
     if proven and out is None:
@@ -358,13 +358,13 @@ def watch(
         typer.Option(
             "--after",
             metavar="PLACE",
-            help="Start after this place or cursor. By default, only new payments are shown.",
+            help="Start after this position or cursor. By default, only new payments are shown.",
         ),
     ] = None,
     pending: Annotated[
         bool,
         typer.Option(
-            "--pending", help="Show when authorizations and deals begin and end, instead."
+            "--pending", help="Instead, show when authorizations and deals begin and end."
         ),
     ] = False,
     holder: Holder,

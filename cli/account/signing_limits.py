@@ -60,8 +60,8 @@ def set_signing_limits(
 ) -> None:
     """Let one key of a multi-signature account pay up to a limit.
 
-    The list replaces all of the account's signing limits. The change itself needs the account's
-    full number of signatures, so it awaits approval.
+    The limits that you pass replace all of the account's existing signing limits. The change takes
+    effect only after the account's required number of signers have approved it.
     """
 
     async def call(wallet: Wallet) -> Outcome:

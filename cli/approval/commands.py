@@ -130,11 +130,11 @@ def sign(
 @app.command()
 def merge(
     files: Annotated[list[Path], typer.Argument(help="Signed copies of one approval file.")],
-    out: Annotated[Path, typer.Option(help="File to write: a new one, or one of the copies.")],
+    out: Annotated[Path, typer.Option(help="Output file, which may be one of the copies.")],
     network: Network = DEFAULT_NETWORK_FILE,
     json: Json = False,
 ) -> None:
-    """Combine the signatures of copies that were signed in parallel. Works offline."""
+    """Merge the signatures from separately signed copies of an approval file. Works offline."""
     wallet = WalletOptions(network).create_wallet(key=False)
     if out.exists() and not any(file.exists() and out.samefile(file) for file in files):
         hint = "It may contain other signatures. Merge it too, or choose another name."
@@ -205,9 +205,10 @@ def send_(
 
 @app.command()
 def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
-    """Endorse a change of limits as its author, or a seizure or extension as its cosigner.
+    """Endorse a limit change as its author, or a seizure or business day extension as cosigner.
 
-    The endorsement is a transaction from your account. Another account must sign the file.
+    The endorsement is a transaction from your account. The approval file itself must be signed by a
+    different account.
     """
 
     async def call(wallet: Wallet) -> Outcome:
@@ -227,7 +228,7 @@ def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json
 def review(
     file: File, reader: Reader, days: Days = DEFAULT_REPLAY_DAYS, json: Json = False
 ) -> None:
-    """Show a change next to the current values, and replay it on past payments."""
+    """Compare a proposed change with the current values, and test it against past payments."""
 
     async def build_review(wallet: Wallet) -> dict[str, Any]:
         change = _read_approval(file, wallet).transaction

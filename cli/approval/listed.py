@@ -135,7 +135,7 @@ def _show(listed: ListedApproval | ApprovalBatch, wallet: Wallet, json: bool) ->
 
 
 def show_status(approval_id: ApprovalId, *, reader: Reader, json: Json = False) -> None:
-    """Show a listed approval's terms, state and history, or every payment of a batch."""
+    """Show the terms, state and history of an approval, or every payment in a batch."""
 
     async def call(wallet: Wallet) -> None:
         _show(await _fetch(wallet, approval_id), wallet, json)
@@ -151,10 +151,10 @@ def approve(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Sign a listed approval or batch with your key, and send it if yours is the last signature.
+    """Sign a pending approval or batch, and send it if no more signatures are required.
 
-    The preparer cannot approve. Repeating the command never pays twice. The exit codes are those
-    of `pay`; 3 also means that more signatures are required.
+    You cannot approve a transaction that you prepared. Rerunning the command never pays twice. The
+    exit codes are the same as for `pay`, but 3 can also mean that more signatures are required.
     """
 
     async def call(wallet: Wallet) -> Outcome:
@@ -183,11 +183,11 @@ def approve(
 def decline(
     approval_id: ApprovalId,
     *,
-    reason: Annotated[str, typer.Option("--reason", help="Why, for the preparer to read.")],
+    reason: Annotated[str, typer.Option("--reason", help="Reason to show to the preparer.")],
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Decline a listed approval or batch, or withdraw your own. It needs no key."""
+    """Decline a pending approval or batch, or withdraw your own. No signing key is needed."""
 
     async def call(wallet: Wallet) -> None:
         listed = await _fetch(wallet, approval_id)

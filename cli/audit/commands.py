@@ -64,11 +64,11 @@ def replay(
     ] = None,
     snapshot_interval: Annotated[
         int,
-        typer.Option(min=1, metavar="SECONDS", help="Block time between the written snapshots."),
+        typer.Option(min=1, metavar="SECONDS", help="Time between snapshots, in block time."),
     ] = 86_400,
     as_json: Json = False,
 ) -> None:
-    """Re-execute the history in parallel, and report missing, forged or wrong data."""
+    """Re-execute the history in parallel, and report missing, forged or incorrect data."""
     from tallystick.cli.audit.replay import ReplayOptions, replay_history
 
     options = ReplayOptions(
@@ -80,7 +80,7 @@ def replay(
 @audit_app.command("export")
 def export(
     to: Annotated[
-        Path, typer.Option("--to", metavar="DIR", help="The export's folder, new or existing.")
+        Path, typer.Option("--to", metavar="DIR", help="Output folder, which may already exist.")
     ],
     sources: Annotated[
         list[Path] | None,
@@ -113,7 +113,7 @@ def export(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Write each closed day as Parquet files. Days that are already exported are kept."""
+    """Export the data of each closed day to Parquet files. Days already exported are kept."""
     require_module("pyarrow", "export")
     from tallystick.cli.audit.export import Sources, export_days
 
@@ -137,7 +137,7 @@ def export_blocks(
     key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
-    """Write blocks to a file for `books fill-gaps`. It is not encrypted, and has every bank's
+    """Export blocks for `books fill-gaps`. The file is unencrypted and contains every bank's
     payments.
     """
     from tallystick.cli.audit.history_sources import open_history
@@ -170,7 +170,9 @@ def verify(
     through: Annotated[
         datetime | None,
         typer.Option(
-            formats=["%Y-%m-%d"], metavar="YYYY-MM-DD", help="A UTC day that the export must reach."
+            formats=["%Y-%m-%d"],
+            metavar="YYYY-MM-DD",
+            help="Fail if the export ends before this UTC day.",
         ),
     ] = None,
     as_json: Json = False,
@@ -186,11 +188,11 @@ def verify(
 @audit_app.command("query")
 def query(
     folder: Annotated[Path, typer.Argument(help="The export's folder.")],
-    sql: Annotated[str | None, typer.Argument(help="A query in DuckDB's SQL.")] = None,
+    sql: Annotated[str | None, typer.Argument(help="A query in the DuckDB SQL dialect.")] = None,
     file: Annotated[Path | None, typer.Option(help="Read the query from this file.")] = None,
     as_json: Json = False,
 ) -> None:
-    """Run SQL on an export, in which each table is a view over all days."""
+    """Run a SQL query on an export. Each table is a view that covers all exported days."""
     require_module("duckdb", "query")
     from tallystick.cli.audit.query import run_query
 

@@ -63,13 +63,13 @@ def admit(
     ] = None,
     dry_run: Annotated[
         bool,
-        typer.Option("--dry-run", help="Check and show the descriptor, but sign nothing."),
+        typer.Option("--dry-run", help="Check and show the descriptor without signing."),
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
     *,
     sender: Sending,
 ) -> None:
-    """Admit a bank from its descriptor. The governor signs.
+    """Admit a bank from its descriptor. The governor must sign.
 
     Before you sign, ask the bank to read out the descriptor's fingerprint over a separate channel.
     """
@@ -102,9 +102,10 @@ def admit(
 
 @app.command()
 def suspend(bank: BankName, *, sender: Sending) -> None:
-    """Stop all payments from a bank and its customers. The governor signs.
+    """Stop all payments from a bank and its customers. The governor must sign.
 
-    Its accounts can still be paid, and its validator keeps voting. Nothing final is undone.
+    The bank can still receive payments, and its validator keeps voting. Payments that are already
+    final are not reversed.
     """
     sender.call(Wallet.suspend_bank, bank)
 
@@ -116,7 +117,7 @@ def reinstate(
     *,
     sender: Sending,
 ) -> None:
-    """End a bank's suspension. The governor signs.
+    """End a bank's suspension. The governor must sign.
 
     If the bank's root keys were recovered, the command warns about roles and reviewers that may
     remain, and asks for confirmation at a terminal.
@@ -142,10 +143,10 @@ def leave(
     *,
     sender: Sending,
 ) -> None:
-    """Start, cancel or complete a bank's departure. The governor signs.
+    """Start, cancel or complete a bank's departure. The governor must sign.
 
-    A leaving bank's accounts can pay but cannot be paid. Once they are empty, and the bank has no
-    validator, network role or asset, run the command again with --final.
+    The accounts of a departing bank can send payments but cannot receive them. Once they are empty
+    and the bank has no validator, network role or asset, run the command again with --final.
     """
     if final and cancel:
         raise typer.BadParameter("pass either --final or --cancel, not both")
@@ -172,7 +173,7 @@ def change_asset(
     *,
     sender: Sending,
 ) -> None:
-    """Change an asset's issuer or supply cap. The governor signs."""
+    """Change an asset's issuer or supply cap. The governor must sign."""
     sender.call(Wallet.change_asset, asset, issuer=issuer, supply_cap=supply_cap)
 
 

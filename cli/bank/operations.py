@@ -36,9 +36,9 @@ def run(
 ) -> None:
     """Run your bank's services until SIGTERM or Ctrl-C.
 
-    Starts the books service, the fraud service and the gateway, and restarts any that exits or
-    whose settings change. A node that is already running is left alone. Otherwise the command
-    also runs the node. The services log to the subfolder `run`.
+    Starts the books service, the fraud service and the gateway, and restarts a service if it exits
+    or its settings change. The command also starts the node, unless the node is already running.
+    The services write their logs to the `run` subfolder.
     """
     from tallystick.cli.bank.instances import DRAIN_DELAY_S, select_instance
     from tallystick.cli.bank.runner import SHUTDOWN_S_MAX, BankRunner
@@ -72,8 +72,8 @@ def install(
 ) -> None:
     """Install your bank's services under systemd. Requires root.
 
-    Writes one unit for each service, and gives each service's user only its own files. No unit can
-    read the root keys. Stop `bank run` and the node first. Run this command again after
+    Writes one systemd unit per service. Each service's user can access only that service's files.
+    No unit can read the root keys. Stop `bank run` and the node first. Run this command again after
     `bank setup` and after an upgrade.
     """
     from tallystick.cli.bank.instances import select_instance
@@ -93,9 +93,10 @@ def export_for_kubernetes(
     file: BankFile = Path(),
     *,
     out: Annotated[Path, typer.Option(metavar="DIR", help="Directory for the output.")],
-    name: Annotated[str, typer.Option(help="Prefix of the objects (default: the folder).")] = "",
+    name: Annotated[str, typer.Option(help="Object name prefix (default: folder name).")] = "",
     with_node: Annotated[
-        bool, typer.Option("--move-node", help="Also pack the stopped node for its volume.")
+        bool,
+        typer.Option("--move-node", help="Also package the stopped node for its pod's volume."),
     ] = False,
     mounted: Annotated[
         list[Path] | None,
@@ -103,10 +104,11 @@ def export_for_kubernetes(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Write the Helm chart, and your bank's values and Secrets.
+    """Generate the Helm chart, Helm values and Kubernetes Secrets for your bank.
 
-    Each pod's Secret has only the files that its service needs, and none has a root key. After
-    --move-node, a validator no longer starts in this folder, because its guard has moved.
+    Each pod's Secret contains only the files that its service needs, and never a root key. After
+    --move-node, the validator can no longer start from this folder, because its double-sign guard
+    has moved.
     """
     from tallystick.cli.bank.kubernetes import NODE_ARCHIVE, KubernetesExport, move_node
 
@@ -125,10 +127,10 @@ def export_for_kubernetes(
 
 
 def check(file: BankFile = Path(), as_json: Json = False) -> None:
-    """Check whether your bank can send, receive, screen, approve and restore.
+    """Check that your bank can send, receive, screen and approve payments, and restore backups.
 
-    Lists a remedy for each problem. Needs no signing key, and changes nothing. Exit codes: 0 if all
-    checks passed, 3 if there are warnings, 1 if there are errors.
+    Suggests a fix for each problem. The command is read-only and needs no signing key. Exit codes:
+    0 if all checks passed, 3 if there are warnings, 1 if there are errors.
     """
     from tallystick.cli.bank.checks import CAPABILITIES, BankChecks
     from tallystick.cli.doctor.commands import EXIT_CODES
@@ -167,7 +169,7 @@ def backup(
     ],
     keys_to: Annotated[
         Path,
-        typer.Option(metavar="DIR", help="Directory on other media, for the keys and settings."),
+        typer.Option(metavar="DIR", help="Directory on separate storage for keys and settings."),
     ],
     keep: Annotated[
         int | None, typer.Option(min=1, metavar="N", help="Keep only the latest N backups.")
@@ -176,8 +178,8 @@ def backup(
 ) -> None:
     """Back up your bank's books, gateway messages, ledger, keys and settings.
 
-    The services may keep running. The backup has no root key. Delete the keys' copy within 30 days,
-    because it can decrypt personal data that is erased later.
+    The services may keep running. The backup contains no root keys. Delete the backed-up keys
+    within 30 days, because they can still decrypt personal data that is erased after the backup.
     """
     from tallystick.cli.bank.backup import back_up_bank
 

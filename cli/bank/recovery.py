@@ -21,7 +21,7 @@ ACCOUNT_DIGITS = 40
 REVOCATION_LEVEL = 8
 """The first protocol level at which a recovery revokes the bank's roles and reviewers itself."""
 
-app = command_group("Recover a bank's lost root keys, or object to that.")
+app = command_group("Recover a bank's lost root keys, or object to a recovery.")
 
 Keys = Annotated[
     list[str], typer.Option("--key", help="New public root key, in hex. Repeat for each key.")
@@ -38,7 +38,7 @@ def show(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Show the open proposals of new root keys, with their keys and deadlines."""
+    """Show the open recovery proposals, with their new root keys and deadlines."""
 
     async def fetch_banks(wallet: Wallet) -> tuple[BankStanding, ...]:
         if bank:
@@ -58,7 +58,7 @@ def show(
 
 @app.command()
 def propose(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Sending) -> None:
-    """Propose new root keys for a bank that has lost its own. The governor signs.
+    """Propose new root keys for a bank that has lost its keys. The governor must sign.
 
     The bank has 7 days to object. The recovery can then be completed for another 7 days.
     """
@@ -74,7 +74,7 @@ def propose(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 
 @app.command()
 def withdraw(bank: BankName, *, sender: Sending) -> None:
-    """Withdraw the open proposal of new root keys. The governor signs."""
+    """Withdraw the open proposal to replace a bank's root keys. The governor must sign."""
     sender.call(Wallet.withdraw_root_key_recovery, bank)
 
 
@@ -86,11 +86,11 @@ def object_to_recovery(
     *,
     sender: Sending,
 ) -> None:
-    """Object to the recovery of your bank's root keys. Your bank's root account signs.
+    """Object to the recovery of your bank's root keys. Your bank's root account must sign.
 
     The objection blocks the open proposal and all later ones, even if you lose your keys. Only the
-    endorser that you appointed can override it, and only while your bank is suspended. Object in
-    advance, but only once `bank show` lists your endorser.
+    endorser that you appointed can override it, and only while your bank is suspended. File an
+    objection in advance as a precaution, but wait until `bank show` lists your endorser.
     """
     sender.call(Wallet.object_to_root_key_recovery, withdraw=is_withdrawal)
 
@@ -108,10 +108,11 @@ def appoint_endorser(
     *,
     sender: Sending,
 ) -> None:
-    """Name the account that can override your bank's objection. Your bank's root account signs.
+    """Appoint an endorser, who can override your bank's objection to a key recovery.
 
-    Without an endorser, a thief of your root keys can block their recovery permanently. It must be
-    at another bank than yours and the governor's. A change of endorser applies after 7 days.
+    Your bank's root account must sign. Without an endorser, an attacker who steals your root keys
+    can block their recovery permanently. The endorser's account must not be at your bank or at the
+    governor's bank. A change of endorser takes effect after 7 days.
     """
     if bool(endorser) == remove:
         raise typer.BadParameter("pass either an endorser or --remove")
@@ -131,10 +132,10 @@ def appoint_endorser(
 
 @app.command()
 def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Sending) -> None:
-    """Override a suspended bank's objection to the open proposal. The bank's endorser signs.
+    """Override a suspended bank's objection to the open proposal. The bank's endorser must sign.
 
     Get the new keys from the bank's officers, not from the governor. The ledger rejects the
-    endorsement unless they are the proposed keys.
+    endorsement if these keys do not match the proposal.
     """
 
     async def endorse_keys(wallet: Wallet) -> Outcome:
@@ -148,7 +149,7 @@ def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 
 @app.command()
 def complete(bank: BankName, *, sender: Sending) -> None:
-    """Install the proposed root keys, 7 to 14 days after the proposal. The governor signs.
+    """Install the proposed root keys, 7 to 14 days after the proposal. The governor must sign.
 
     Below protocol level 8, the bank must then run `bank recovery revoke` before you reinstate it.
     """
@@ -176,11 +177,12 @@ def revoke(
     *,
     sender: Sending,
 ) -> None:
-    """Revoke all of your bank's roles and reviewers. The recovered root keys sign.
+    """Revoke all of your bank's roles and reviewers. Sign with the recovered root keys.
 
-    Below protocol level 8, a thief's delegates keep their rights after a recovery. Run this before
-    the bank is reinstated, and then assign the roles again. Dual approval stays in force. With
-    several signers, roles and reviewers are approved separately: repeat until nothing is left.
+    Below protocol level 8, accounts that an attacker appointed keep their permissions after a
+    recovery. Run this command before the bank is reinstated, and then assign the roles again. Dual
+    approval remains enabled. If the root account requires several signatures, roles and reviewers
+    need separate approvals, so rerun the command until all of them are revoked.
     """
 
     async def revoke_grants(wallet: Wallet) -> Outcome:

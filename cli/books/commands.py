@@ -92,8 +92,8 @@ def follow(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Index certified blocks without serving requests, for API servers that run elsewhere. `run`
-    includes this.
+    """Index certified blocks without serving requests, for use with API servers that run elsewhere.
+    `books run` already does this indexing.
     """
     from tallystick.services.books.app.processes import run_follower
 
@@ -130,8 +130,8 @@ def rebuild(config: BooksConfigFile, as_json: Json = False) -> None:
     complete.
 
     The books service can keep running during this command. User data such as references, webhooks
-    and notes is kept. If the setting `banks` has changed, the command applies it, and fetches the
-    blocks from the nodes again if it adds a bank. Restart the services afterwards.
+    and notes is kept. The command also applies any change to the `banks` setting. If you added a
+    bank, it fetches the blocks from the nodes again. Restart the services afterwards.
     """
     from tallystick.services.books.app.processes import run_rebuild
 
@@ -165,17 +165,17 @@ def fill_gaps(
         typer.Option(
             "--accept-risk",
             metavar="REASON",
-            help="Resume payments despite the gaps that remain. A payment that was made in a gap "
-            "can then be paid twice. The reason is recorded.",
+            help="Resume payments despite the gaps that remain. Payments in the missing blocks "
+            "could then be made twice. The reason is recorded.",
         ),
     ] = "",
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Fetch the blocks that the books lack, and list the gaps that remain. Exits with 1 if any
-    remains and is not accepted.
+    """Fetch the blocks that are missing from the books database, and list the remaining gaps. Exits
+    with 1 if a gap remains that has not been accepted with --accept-risk.
 
-    The books service may keep running, and indexes the blocks within a minute.
+    The books service can keep running. It indexes the fetched blocks within a minute.
     """
     from tallystick.server.process.log_setup import configure_logging
     from tallystick.services.books.app import gap_commands
@@ -250,7 +250,7 @@ def restore(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Restore the books database and its keys from a backup, and repeat the erasures of personal
+    """Restore the books database and its keys from a backup, and reapply any erasures of personal
     data that were made after the backup.
 
     Before you restore, stop every service that uses the books database. If the command is

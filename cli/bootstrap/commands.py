@@ -119,8 +119,7 @@ def init(
         bool,
         typer.Option(
             "--force",
-            help="Delete a network that was previously created in DIR. None of its nodes may be "
-            "running.",
+            help="Delete a network that was previously created in DIR. Stop its nodes first.",
         ),
     ] = False,
     latest_level: Annotated[
@@ -138,8 +137,8 @@ def init(
     """Create a test network in DIR that is ready to run on this machine: genesis document, node
     keys, wallets and tokens.
 
-    Use it only for tests: any copy of DIR can forge the network's receipts permanently. Separate
-    institutions start with `tallystick network charter`.
+    Use this network only for tests, because anyone with a copy of DIR can forge its receipts at any
+    time. To found a network of separate institutions, start with `tallystick network charter`.
     """
     from tallystick.cli.bootstrap.network_init import NetworkPlan
 

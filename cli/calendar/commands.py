@@ -35,19 +35,19 @@ HOLIDAYS_BYTES_MAX: Final = 1024 * 1024
 _DATES_SHOWN_MAX: Final = 8
 _REPLACE_HINT: Final = "pass --replace to remove the days outside the new period"
 
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the result, and sign nothing.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", help="Show the result without signing.")]
 Yes = Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")]
 
 
 def _build_opening_hours(
     zone: Annotated[str, typer.Option(help="Time zone of the hours, such as Europe/Berlin.")],
-    opens: Annotated[str, typer.Option(metavar="TIME", help="Opening, such as 07:00.")],
-    closes: Annotated[str, typer.Option(metavar="TIME", help="Close, such as 18:00 or 6pm.")],
+    opens: Annotated[str, typer.Option(metavar="TIME", help="Opening time, such as 07:00.")],
+    closes: Annotated[str, typer.Option(metavar="TIME", help="Closing time (18:00 or 6pm).")],
     customer_cutoff: Annotated[
         str, typer.Option(metavar="TIME", help="Defaults to the interbank cut-off.")
     ] = "",
     interbank_cutoff: Annotated[
-        str, typer.Option(metavar="TIME", help="Defaults to the close.")
+        str, typer.Option(metavar="TIME", help="Defaults to the closing time.")
     ] = "",
     opens_day_before: Annotated[
         bool, typer.Option("--opens-day-before", help="Open on the previous calendar day.")
@@ -65,7 +65,7 @@ def _build_opening_hours(
 def _build_holiday_reader(
     holiday: Annotated[
         list[str] | None,
-        typer.Option(metavar="DATE", help="A holiday, or a range of them. Can be repeated."),
+        typer.Option(metavar="DATE", help="A holiday date or date range. Can be repeated."),
     ] = None,
     holidays: Annotated[
         Path | None,
@@ -101,7 +101,7 @@ def show(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Show the current phase and the coming business days, verified by a proof."""
+    """Show the current phase and the upcoming business days, verified by a proof."""
     time_zone = resolve_time_zone(zone) if zone else None
     calendar = reader.run(lambda wallet: wallet.calendar(asset), key=False)
     today = None
@@ -147,8 +147,8 @@ def set_(
 ) -> None:
     """Generate business days from local opening hours, show them, and sign them.
 
-    They replace the days from --from to --until, and all other days stay. The asset's issuer or the
-    governor must sign.
+    The new days replace only those between --from and --until. The asset's issuer or the governor
+    must sign.
     """
 
     async def renew_calendar(wallet: Wallet) -> Outcome:
@@ -170,7 +170,7 @@ def set_(
 
 @app.command()
 def clear(asset: Asset, dry_run: DryRun = False, yes: Yes = False, *, sender: Sending) -> None:
-    """Remove the business days that have not opened, so that the asset settles around the clock."""
+    """Remove all future business days, so that payments in the asset settle around the clock."""
     lines = [f"{asset} will settle around the clock after the current business day."]
     preview = _Preview(lines, {"days": []})
     sender.send(

@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 cases_app = top_level_group("cases")
 
 Institution = Annotated[
-    str, typer.Argument(help="Whose log: a bank's number or name, supervisor, or operator.")
+    str, typer.Argument(help="Log owner: a bank's number or name, supervisor, or operator.")
 ]
 
 
@@ -49,8 +49,9 @@ def verify(
 ) -> None:
     """Verify an exported case offline, using only the genesis file.
 
-    Checks every file against the manifest, and every payment against its receipt. Alerts, notes
-    and decisions are the bank's own statements: pass --digest to check that they are unchanged.
+    Checks every file against the manifest, and every payment against its receipt. Alerts, notes and
+    decisions come from the bank and have no ledger proof. Pass --digest to check that they have not
+    changed since the export.
 
     Exit codes: 0 if verified, 1 if not.
     """
@@ -127,7 +128,8 @@ def verify_access_log(
 ) -> None:
     """Verify an access log and the history of the bank's cases, and print the log's head.
 
-    Only --head detects that the whole log was rewritten or restored from an older backup.
+    Without --head, the command cannot detect a log that was entirely rewritten or restored from an
+    older backup.
     """
     BOOKS.require()
     from tallystick.services.books.compliance.cases.access_log_queries import (

@@ -128,8 +128,8 @@ def audit(
 ) -> None:
     """Audit an exported ledger history from an untrusted source.
 
-    Verifies that a quorum of validators signed the checkpoint, and that the history includes one
-    block hash. With `--since`, also verifies that earlier history was not rewritten.
+    Verifies that a quorum of validators signed the checkpoint, and that the history includes the
+    block hash at `--height`. With `--since`, also verifies that earlier history was not rewritten.
 
     Exit codes: 0 if valid, 1 if invalid or unreadable.
     """

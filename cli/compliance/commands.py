@@ -56,7 +56,7 @@ Thresholds = Annotated[
         "--threshold",
         metavar="ASSET=AMOUNT",
         help="The legal reporting threshold of an asset. The starter monitoring rules use the "
-        "first. Repeatable.",
+        "first threshold. Repeatable.",
     ),
 ]
 BooksFile = Annotated[
@@ -80,8 +80,8 @@ AttesterKey = Annotated[
 Missing = Annotated[
     IfMissing | None,
     typer.Option(
-        help="What happens to a payment that could not be screened. New rules hold it; existing "
-        "rules change only if this is given."
+        help="What happens to a payment that could not be screened. By default, new rules hold "
+        "the payment and existing rules are unchanged."
     ),
 ]
 
@@ -98,7 +98,7 @@ def init(
     attester_key: AttesterKey = "",
     listen: Annotated[str, typer.Option(help="HOST:PORT of the service's health checks.")] = "",
     if_missing: Missing = None,
-    no_model: Annotated[bool, typer.Option("--no-model", help="Train no fraud model.")] = False,
+    no_model: Annotated[bool, typer.Option("--no-model", help="Skip model training.")] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Skip the confirmation prompt.")] = False,
     config: Config = DEFAULT_CONFIG,
     bank: Holder,
@@ -106,8 +106,8 @@ def init(
 ) -> None:
     """Set up sanctions screening, monitoring and fraud scoring for your bank.
 
-    Sign with the bank's root account. Whatever exists is kept, so run the command again after an
-    interruption or after the network has added an asset.
+    Sign with the bank's root account. The command keeps anything that is already set up. Run it
+    again after an interruption or after the network has added an asset.
     """
     from tallystick.cli.compliance.bank_setup import BankSetup
 
@@ -151,8 +151,8 @@ def check(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """List what is still unprotected, with the remedy for each. Exits with 1 if a listed party
-    could be paid or if payments cannot be screened. Changes nothing.
+    """List the gaps in your compliance setup, with a fix for each. Exits with 1 if a sanctioned
+    party could be paid or if payments cannot be screened. The command is read-only.
     """
 
     from tallystick.cli.compliance.checks import check_bank

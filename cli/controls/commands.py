@@ -32,7 +32,7 @@ from tallystick.wallet.errors import BadFile, NotFound
 app = top_level_group("controls")
 
 WholeCustomer = Annotated[
-    bool, typer.Option("--customer", help="Act on the account's customer, with all its accounts.")
+    bool, typer.Option("--customer", help="Apply to all accounts of this account's customer.")
 ]
 
 FLAGS_BY_COMMAND = {
@@ -143,9 +143,9 @@ _add_restriction_command(
 def block(
     holder: Target, amount: Amount, asset: Asset, *, grounds: GroundsOptions, sender: Sending
 ) -> None:
-    """Block an amount, which the account then cannot spend.
+    """Block an amount so that the account cannot spend it.
 
-    The amount replaces the one that the same reference or order blocks in this asset.
+    The new amount replaces any amount of this asset blocked under the same reference or order.
     """
     _send_restriction(
         sender, holder, RestrictionFlag.BLOCK_AMOUNT, grounds, blocked=(amount, asset)
@@ -164,10 +164,10 @@ def lift(
     grounds: GroundsOptions,
     sender: Sending,
 ) -> None:
-    """Lift a restriction. Restrictions under other references or orders stay in force.
+    """Lift a restriction. Restrictions under other references or orders remain in effect.
 
-    Lifting `block` frees the amounts in all assets. To keep one asset blocked, lower the other's
-    amount with `controls block` instead.
+    Lifting `block` releases the blocked amounts in all assets. To release only one asset, lower its
+    blocked amount with `controls block` instead.
     """
     if unknown_names := set(only or ()) - FLAGS_BY_COMMAND.keys():
         raise typer.BadParameter(
@@ -211,7 +211,7 @@ def seize(
     grounds: GroundsOptions,
     sender: Sending,
 ) -> None:
-    """Prepare a seizure of restricted money, for two people to sign.
+    """Prepare a seizure of restricted funds. Two people must sign the seizure.
 
     Requires --approvals FILE. The sender signs the file, and the cosigner endorses it. A root
     account or the freeze authority can instead sign with two keys.
@@ -256,7 +256,7 @@ def recall(
 ) -> None:
     """Deny a pending payment as the freeze authority, so that its funds can be seized.
 
-    An order must stop the account's debits, or block more than the account has available.
+    A legal order must already stop the account's debits or block more than its available balance.
     """
 
     async def recall_payment(wallet: Wallet) -> Outcome:
@@ -278,7 +278,7 @@ def link(
     accounts: Annotated[list[str], typer.Argument(help="Accounts to link (40 hex digits each).")],
     number: Annotated[
         str | None,
-        typer.Option(help="The bank's customer number. Only a pseudonym reaches the ledger."),
+        typer.Option(help="The bank's customer number. The ledger stores only a pseudonym."),
     ] = None,
     customer_key: Annotated[
         Path | None,

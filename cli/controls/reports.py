@@ -38,7 +38,7 @@ Target = Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 h
 
 
 def show(holder: Target, *, reader: Reader, json: Json = False) -> None:
-    """Show an account's restrictions, customer, own rules and findings on incoming payments.
+    """Show an account's restrictions, customer and rules, and the findings on incoming payments.
 
     The data is verified against the genesis file. It is confidential: do not show it to the
     customer.
@@ -122,7 +122,7 @@ def _build_restriction_document(
 def reserved(holder: Target, *, reader: Reader, json: Json = False) -> None:
     """List the holds, authorizations and deals that reserve an account's funds, oldest first.
 
-    The books service lists them, and each is verified against its receipt.
+    The list comes from the books service. Each entry is verified against its receipt.
     """
 
     async def fetch_reservations(wallet: Wallet) -> list[dict[str, Any]]:
@@ -209,7 +209,7 @@ def _format_history_row(change: RestrictionChange, terms: Terms) -> tuple[str, .
 
 
 def rules(*, reader: Reader, json: Json = False) -> None:
-    """List the rules of each tier: the network's, and those of the banks that you may read.
+    """List each tier's network-wide rules, and the rules of the banks that you have access to.
 
     The data is verified against the genesis file. `record show rules` lists the per-payment and
     24-hour limits, which also apply.
@@ -264,7 +264,7 @@ def starter(
 
 
 def gaps(*, reader: Reader, json: Json = False) -> None:
-    """List the older rules that a plain transfer avoids, as a change file that closes the gaps."""
+    """Find older rules that a plain transfer can bypass, and print a change file to fix them."""
     text = reader.run(render_avoidable_rules_fix, key=False)
     if json:
         show_json({"change_file": text or None})

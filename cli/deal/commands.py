@@ -68,7 +68,7 @@ def new(
     force: Force = False,
     json: Json = False,
 ) -> None:
-    """Write the terms of a deal as a text for both sides. Nothing is signed or sent."""
+    """Generate the terms of a deal as text that both sides can use. Nothing is signed or sent."""
     deal = Deal(name, [_parse_leg(leg_spec) for leg_spec in leg], _parse_time(settle_by))
     if out is not None:
         write_output(out, f"{deal}\n".encode(), replace=force)
@@ -99,7 +99,7 @@ def compare(
 def commit(
     deal: DealText,
     again: Annotated[
-        bool, typer.Option("--again", help="Commit although these terms were cancelled earlier.")
+        bool, typer.Option("--again", help="Commit even if these terms were cancelled earlier.")
     ] = False,
     yes: Annotated[
         bool, typer.Option("--yes", help="Commit without confirming the terms.")
@@ -137,7 +137,7 @@ def cancel(
     deal: DealText,
     *,
     again: Annotated[
-        bool, typer.Option("--again", help="Cancel although these terms have ended earlier.")
+        bool, typer.Option("--again", help="Cancel even if a deal with these terms ended before.")
     ] = False,
     payer: Payer,
     timeout: Timeout = TIMEOUT_S,
@@ -145,8 +145,8 @@ def cancel(
 ) -> None:
     """Withdraw your side of a deal before the counterparty commits.
 
-    Rerunning the command with the same terms shows the first result, and leaves a later commitment
-    in place unless you pass --again.
+    Rerunning the command with the same terms shows the original result. If you have since committed
+    to the same terms again, pass --again to cancel the new commitment.
     """
 
     async def cancel_deal(wallet: Wallet) -> Outcome:
@@ -203,7 +203,7 @@ def list_(
 ) -> None:
     """List your deals to which only one side has committed, oldest first.
 
-    Each is verified against its receipt. Any account can propose a deal to you, so compare the
+    Each deal is verified against its receipt. Any account can propose a deal to you, so compare the
     terms with your own records.
     """
 

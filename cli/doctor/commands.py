@@ -45,7 +45,7 @@ def doctor(
             "--as",
             help="Also check this bank's status, its root account's seed and any pending recovery "
             "of its root keys, using its token from the network directory. On a confidential "
-            "network, also check that no server shows it other banks' data.",
+            "network, also check that no server exposes other banks' data to this bank.",
         ),
     ] = "",
     token_file: Annotated[
@@ -55,8 +55,8 @@ def doctor(
 ) -> None:
     """Check whether this machine is ready to run a node, and suggest a fix for each problem.
 
-    Changes nothing. Exit codes: 0 if all checks passed, 3 if there are warnings, 1 if there are
-    errors.
+    The command is read-only. Exit codes: 0 if all checks passed, 3 if there are warnings, 1 if
+    there are errors.
     """
     findings = list(_collect_findings(config))
     network_path = network or Path("network.json")

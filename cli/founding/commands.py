@@ -25,15 +25,17 @@ if TYPE_CHECKING:
 
 Validators = Annotated[
     list[str] | None,
-    typer.Option("--validator", metavar="NAME", help="A bank that runs a validator. Repeat it."),
+    typer.Option(
+        "--validator", metavar="NAME", help="A bank that runs a validator. Repeat for each."
+    ),
 ]
 Operators = Annotated[
     list[str] | None,
     typer.Option(
         "--operator",
         metavar="NAME",
-        help="Instead of --validator, a neutral party that runs a validator. This makes the network "
-        "confidential: each --bank sees only its own payments. Repeat it.",
+        help="Instead of --validator, a neutral party that runs a validator. This makes the "
+        "network confidential: each --bank sees only its own payments. Repeat for each.",
     ),
 ]
 Governors = Annotated[
@@ -41,8 +43,8 @@ Governors = Annotated[
     typer.Option(
         "--governor",
         metavar="NAME",
-        help="The bank that governs the network. Repeat it for a joint governor, in which each "
-        "named party holds one key.",
+        help="The bank that governs the network. Repeat to share the governor account among "
+        "several parties, each with one key.",
     ),
 ]
 Assets = Annotated[
@@ -59,7 +61,7 @@ HostedBanks = Annotated[
         "--bank",
         metavar="NAME:HOST",
         help="A bank without a validator, and the bank whose validator it uses. With "
-        "--operator, only its name. May be repeated.",
+        "--operator, give only the bank's name. May be repeated.",
     ),
 ]
 Observers = Annotated[
@@ -75,14 +77,15 @@ Observers = Annotated[
 StartOnly = Annotated[
     bool,
     typer.Option(
-        "--start-only", help="Joining later: only start your node, before it becomes a validator."
+        "--start-only",
+        help="If joining later: only start your node, before it becomes a validator.",
     ),
 ]
 FromSnapshot = Annotated[
     bool,
     typer.Option(
         "--from-snapshot",
-        help="Joining later: start from a snapshot even if the validators have every block.",
+        help="If joining later: start from a snapshot even if the validators have every block.",
     ),
 ]
 
@@ -97,7 +100,7 @@ def write_charter(
     banks: HostedBanks = None,
     observers: Observers = None,
     threshold: Annotated[
-        int, typer.Option(min=0, help="Signatures that a joint governor needs (0: a majority).")
+        int, typer.Option(min=0, help="Signatures the governor account needs (0: a majority).")
     ] = 0,
     engine: Annotated[
         EngineName, typer.Option(help="Consensus protocol. raft tolerates crashes only.")
@@ -151,7 +154,7 @@ def write_charter(
 def assemble(exchange: Exchange, as_json: Json = False) -> None:
     """Check the charter and all descriptors, and write genesis.json and invitation.json.
 
-    Anyone can run this command, and gets the same result. It needs no key.
+    The command needs no key and produces the same result for everyone who runs it.
     """
     from tallystick.cli.founding.assembly import assemble_founding
     from tallystick.cli.founding.summary import build_founding_document, describe_founding
@@ -179,8 +182,8 @@ def countersign(
 ) -> None:
     """Assemble the genesis document yourself, show its terms, and sign it with your root keys.
 
-    First compare the founding fingerprint with every other party by telephone. Otherwise anyone
-    who passed on the files could have replaced a party with their own keys.
+    First compare the founding fingerprint with every other party by telephone. Without this check,
+    anyone who relayed the files could have replaced a party's keys with their own.
     """
     from tallystick.cli.founding.assembly import Countersignature
     from tallystick.cli.founding.party_folder import PartyFolder, sign_digest
@@ -257,8 +260,8 @@ def launch(
     books: Annotated[
         bool | None,
         typer.Option(
-            help="Whether you will run your books service, and so list it in network.json. A "
-            "bank's first launch asks, except with --json or --password-file. The default is yes."
+            help="Whether to list your own books service in network.json. A bank is prompted on "
+            "its first launch, except with --json or --password-file. The default is yes."
         ),
     ] = None,
     timeout: Annotated[
@@ -270,8 +273,8 @@ def launch(
     """Configure and start your node, upgrade the network, and replace your bank's public seed.
 
     All founders run this command at about the same time, and exchange the files that it writes to
-    EXCHANGE. A bank that joins later waits for its admission. Repeating the command is safe, and
-    continues an interrupted launch.
+    EXCHANGE. If your bank is joining an existing network, the command waits until the bank is
+    admitted. You can safely rerun the command to resume an interrupted launch.
     """
 
     from tallystick.cli.bootstrap.network_runner import limit_logging_to_errors

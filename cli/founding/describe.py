@@ -42,7 +42,7 @@ Threshold = Annotated[
     int, typer.Option(min=0, help="Root keys that must sign a transaction (0: a majority).")
 ]
 GovernorKeystore = Annotated[
-    str, typer.Option(metavar="KEY", help="Like --keystore, for your key in a joint governor.")
+    str, typer.Option(metavar="KEY", help="Like --keystore, for a shared governor account.")
 ]
 NewPasswordFile = Annotated[
     Path | None,
@@ -56,16 +56,17 @@ IdentityProvider = Annotated[
     str, typer.Option(metavar="URL", help="OpenID Connect provider of your applications and staff.")
 ]
 BankId = Annotated[
-    int, typer.Option(min=0, max=2**32 - 1, help="Joining later: your number, from the governor.")
+    int,
+    typer.Option(min=0, max=2**32 - 1, help="If joining later: your bank id, from the governor."),
 ]
 JoiningNodeId = Annotated[
     int | None,
-    typer.Option(min=0, max=65_535, help="Joining later: your node's id. Observers start at 1000."),
+    typer.Option(min=0, max=65_535, help="If joining later: your node id (observers: from 1000)."),
 ]
 Via = Annotated[
     Path | None,
     typer.Option(
-        metavar="FILE", help="Joining later without a validator: your host's network.json."
+        metavar="FILE", help="If joining later without a validator: your host's network.json."
     ),
 ]
 Out = Annotated[Path | None, typer.Option(help="Descriptor to write (default: next to SOURCE).")]

@@ -121,7 +121,10 @@ def train(
     days: Days = 30,
     people: People = 600,
     populations: Annotated[
-        int, typer.Option("--populations", "--towns", min=1, max=100, help="Synthetic populations.")
+        int,
+        typer.Option(
+            "--populations", "--towns", min=1, max=100, help="Number of synthetic populations."
+        ),
     ] = 3,
     seed: Annotated[
         int, typer.Option(min=0, max=900_000, help="Random seed for the synthetic populations.")

@@ -36,7 +36,7 @@ Columns = Annotated[
     ),
 ]
 Asset = Annotated[
-    str, typer.Option("--asset", help="Currency of rows that name none.", rich_help_panel=_PANEL)
+    str, typer.Option("--asset", help="Currency for rows without one.", rich_help_panel=_PANEL)
 ]
 TimeZone = Annotated[
     str,
@@ -50,7 +50,7 @@ DateOrder = Annotated[
     DayOrder | None,
     typer.Option(
         "--date-order",
-        help="How to read 03/04/2027 if no date in the file shows it.",
+        help="How to read 03/04/2027 if the file's dates are ambiguous.",
         rich_help_panel=_PANEL,
     ),
 ]
@@ -90,7 +90,7 @@ Since = Annotated[
     typer.Option(
         "--since",
         metavar="DATE",
-        help="Evaluate payments from this date on. Earlier ones only build up account history.",
+        help="Evaluate payments from this date on. Earlier payments only build up account history.",
         rich_help_panel=_PANEL,
     ),
 ]

@@ -97,7 +97,7 @@ def check(file: RuleFile, config: Config = DEFAULT_CONFIG, as_json: Json = False
 
 @monitoring_app.command("backtest")
 def backtest(
-    draft: Annotated[str, typer.Argument(help="A rule file, or the start of a proposed version.")],
+    draft: Annotated[str, typer.Argument(help="A rule file, or a prefix of a proposed version.")],
     config: Config = DEFAULT_CONFIG,
     bank: Bank = None,
     since: Annotated[
@@ -119,8 +119,8 @@ def backtest(
     options: fraud_history.FileOptions,
     as_json: Json = False,
 ) -> None:
-    """Show what a draft would have flagged, on the ledger or in a history file, and how that
-    differs from the active rules.
+    """Show which payments on the ledger or in a history file the draft rules would have flagged,
+    compared with the active rules.
     """
     with _list_rule_errors():
         workspace = _load_workspace(config)
@@ -160,7 +160,7 @@ def propose(
     password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
-    """Sign a rule file as its author. It has no effect until a second officer activates it."""
+    """Sign a rule file as its author. The rules apply once a second officer activates them."""
     with _list_rule_errors():
         workspace = _load_workspace(config)
         content, draft = workspace.read_draft(file)
@@ -178,7 +178,7 @@ def propose(
 
 @monitoring_app.command("activate")
 def activate(
-    version: Annotated[str, typer.Argument(help="The proposed version, or the start of it.")],
+    version: Annotated[str, typer.Argument(help="The proposed version, or a prefix of it.")],
     name: Officer,
     keystore: Keystore,
     config: Config = DEFAULT_CONFIG,

@@ -77,8 +77,8 @@ def import_(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Import a sanctions list. The fraud service then screens pending payments and the whole
-    directory again. `status` shows when the list is in force.
+    """Import a sanctions list. The fraud service then rescreens pending payments and the whole
+    payee directory. Run `fraud screening status` to see whether the list is active.
     """
     if list_format is ListFormat.OPENSANCTIONS and not name:
         fail("OpenSanctions publishes many lists; name this one, for example --name eu")
@@ -117,8 +117,8 @@ def embargo(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Replace the bank's embargoed countries, or show them if none is given. A party of an ISO
-    20022 payment that is located in one of them is a hit.
+    """Replace the bank's embargoed countries, or show them if you pass no countries. Screening
+    reports a hit if a party to an ISO 20022 payment is located in an embargoed country.
     """
 
     async def update_embargoes(books: Books, bank_id: int, _: FraudConfig) -> list[str]:
@@ -139,7 +139,7 @@ def remove(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Take a list out of force. Its hits and their alerts are kept."""
+    """Deactivate a sanctions list. Its hits and their alerts are kept."""
 
     async def deactivate_list(books: Books, bank_id: int, _: FraudConfig) -> None:
         await books.database.write_durably(remove_list, bank_id, name.strip().lower(), unix_ms())
@@ -155,8 +155,8 @@ def status(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Show the lists, whether they are in force, and the hits. Exits with 1 unless the whole
-    directory has been screened against these lists.
+    """Show the sanctions lists, whether they are active, and their hits. Exits with 1 unless the
+    whole payee directory has been screened against these lists.
     """
     from tallystick.services.fraud.screening.administration import BankStatus, read_bank_status
     from tallystick.services.fraud.screening.composition import open_screener
@@ -222,7 +222,9 @@ def check(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Show the list entries that match a name, and why. Stores nothing. Exits with 3 on a hit."""
+    """Show which sanctions list entries match a name, and why. The result is not stored. Exits with
+    3 if there is a hit.
+    """
 
     from tallystick.services.fraud.screening.administration import search_lists
     from tallystick.services.fraud.screening.namesakes import parse_details
@@ -281,7 +283,7 @@ def set_(
 
 @screening_app.command("payments")
 def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
-    """List the amounts that hits have blocked, with the command that releases or seizes each."""
+    """List the amounts blocked because of hits, with the commands to release or seize them."""
 
     async def read_blocked_amounts(
         books: Books, bank_id: int, _: FraudConfig

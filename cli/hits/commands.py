@@ -129,10 +129,10 @@ def clear(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Clear a hit as a false positive. The party's payments then proceed, including incoming ones
-    that are held back.
+    """Clear a hit as a false positive. The party's payments then proceed, including any blocked
+    incoming payments.
 
-    This needs an officer's own token. Your bank may require a second officer to run it too.
+    Requires an officer's personal token. Your bank may require a second officer to run the command.
     """
     _decide_hit(reader, case, hit, "cleared", reason, reverse=reverse, json=json)
 
@@ -150,8 +150,8 @@ def confirm(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Confirm a hit as a true match. This ends pending payments, keeps incoming ones blocked, and
-    freezes a customer.
+    """Confirm a hit as a true match. The party's pending payments are rejected, and incoming
+    payments stay blocked. If the party is your customer, their accounts are frozen.
     """
     _decide_hit(
         reader, case, hit, "confirmed", reason, no_freeze_reason, reverse=reverse, json=json
@@ -168,9 +168,9 @@ def return_(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Return an incoming payment that a confirmed hit holds back. Its payer learns no reason.
+    """Return an incoming payment blocked by a confirmed hit. The payer is not told the reason.
 
-    This needs an officer's own token. Your bank may require a second officer to run it too.
+    Requires an officer's personal token. Your bank may require a second officer to run the command.
     """
     _decide_payment(reader, (case, hit, payment), reason, is_return=True, json=json)
 
@@ -185,9 +185,9 @@ def waive(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Let a case close although the ledger has not blocked, ended or returned a payment.
+    """Allow a case to close even though a payment was not blocked, ended or returned on the ledger.
 
-    This needs an officer's own token. Your bank may require a second officer to run it too.
+    Requires an officer's personal token. Your bank may require a second officer to run the command.
     """
     _decide_payment(reader, (case, hit, payment), reason, is_return=False, json=json)
 

@@ -46,7 +46,7 @@ def split(
     *,
     sender: Sending,
 ) -> None:
-    """Pay several accounts in one transaction. All of them are paid, or none.
+    """Pay several accounts in one transaction. Either all of them are paid or none is.
 
     The exit codes are the same as for `pay`.
 
@@ -82,8 +82,8 @@ def authorize(
 ) -> None:
     """Reserve funds that the payee can capture later.
 
-    You cannot take an authorization back. The exit codes are the same as for `pay`, so a successful
-    authorization exits with 3: it is not final, and nothing has been paid yet.
+    The payer cannot revoke an authorization. The exit codes are the same as for `pay`. After a
+    successful authorization, the command exits with 3, because nothing has been paid yet.
     """
 
     until = timedelta(days=days)
@@ -99,10 +99,10 @@ def capture(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Take all or part of an authorized amount.
+    """Capture all or part of an authorized amount.
 
-    Without AMOUNT, the whole authorization is captured. The rest returns to the payer. Rerunning
-    the command does not capture twice. The exit codes are the same as for `pay`.
+    Without AMOUNT, the whole authorization is captured. Any uncaptured amount is returned to the
+    payer. Rerunning the command does not capture twice. The exit codes are the same as for `pay`.
 
     \b
       tallystick capture order-1001.txt 95.00 --as bank-b
@@ -125,8 +125,8 @@ def void(
 ) -> None:
     """End an authorization and return its funds to the payer.
 
-    Rerunning the command shows the first result. If a request was authorized again since, pass the
-    new authorization from `authorizations`.
+    Rerunning the command shows the original result. If the payer has since authorized the same
+    request again, pass the new authorization, as listed by `tallystick authorizations`.
     """
 
     async def call(wallet: Wallet) -> Outcome:
@@ -140,7 +140,7 @@ def void(
 def authorizations(*, holder: Holder, json: Json = False) -> None:
     """List the open authorizations of your account, oldest first.
 
-    Each is verified against its receipt.
+    Each authorization is verified against its receipt.
     """
     open_authorizations = holder.run_for_account(Wallet.authorizations)
     documents = [build_authorization_document(entry) for entry in open_authorizations]
@@ -156,7 +156,7 @@ def authorizations(*, holder: Holder, json: Json = False) -> None:
 
 
 def redeem(amount: Amount, asset: Asset, *, sender: Sending) -> None:
-    """Destroy units of your own asset that you hold. Only the asset's issuer can redeem."""
+    """Destroy units of your own asset that you hold. Only the asset's issuer can redeem units."""
     sender.call(Wallet.redeem, amount, asset)
 
 

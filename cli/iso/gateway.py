@@ -85,8 +85,8 @@ def fetch_messages(
     wait: Annotated[int, typer.Option(min=0, max=30, help="Seconds to wait for a message.")] = 0,
     as_json: Json = False,
 ) -> None:
-    """Move the messages in the running gateway's outbox to FOLDER, and print their paths. They are
-    acknowledged, so the payment hub will not get them.
+    """Move the messages in the running gateway's outbox to FOLDER, and print their paths. The
+    command acknowledges the messages, so your payment hub will not receive them.
     """
     BOOKS.require()
     from tallystick.services.iso.config import load_config
@@ -222,9 +222,9 @@ def trace_payment(
     config: Config,
     as_json: Json = False,
 ) -> None:
-    """Print the steps of an outgoing or incoming payment, with the time of each in UTC.
+    """Print the processing steps of an outgoing or incoming payment, with UTC timestamps.
 
-    Reads only the bank's database, so the gateway need not be running. Shows no screening results.
+    Reads only the bank's database, so the gateway can be stopped. Omits screening results.
     """
     traces = _run_with_gateway(config, lambda admin: admin.trace_payments(uetr.strip()))
     if not traces:

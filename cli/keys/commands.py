@@ -138,7 +138,7 @@ def export(
     ] = False,
     json: Json = False,
 ) -> None:
-    """Print the public key of a key and, with --private, the private key of a key file."""
+    """Print a public key. For a key file, pass --private to also print the private key."""
     from tallystick.wallet.keys.external import open_signer
 
     source = parse_key_source(path)

@@ -52,14 +52,14 @@ def verify(
         typer.Option(
             "--depth",
             "--level",
-            help="records, headers, merkle or execute. Each includes the previous checks.",
+            help="records, headers, merkle or execute. Each depth includes the earlier ones.",
         ),
     ] = "merkle",
     key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
-    """Verify a backup, or a stopped node's ledger and archive, and report every damaged record.
-    Changes nothing.
+    """Verify a backup, or a stopped node's ledger and archive, and report every damaged record. The
+    command does not modify any data.
     """
     from tallystick.cli.ledger.verify import verify_ledger
 
@@ -77,7 +77,7 @@ def repair(
         typer.Option(
             "--from-snapshot",
             help="Rebuild from the validators' snapshot, for a node that was offline for longer "
-            "than they keep blocks.",
+            "than their block retention period.",
         ),
     ] = False,
     discard_pending: Annotated[
@@ -137,8 +137,8 @@ def backup(
         str, typer.Option(help="Reach the running node at this host, from another machine.")
     ] = "",
 ) -> None:
-    """Back up the certified ledger of a stopped or running node. The backup is encrypted if the
-    node's data is.
+    """Back up the certified ledger of a stopped or running node. If the node's data is encrypted,
+    the backup is encrypted too.
     """
     from tallystick.cli.ledger.backup import back_up_ledger
 

@@ -106,7 +106,8 @@ def ready(
     network is not changed. Exits with 1 if too few validators are ready.
 
     If your node accepts only your bank's tokens, run `ready --latest --out FILE` and send the file
-    to the governor. In that form, the command exits with 0 if any validator signed for every level.
+    to the governor. With these options, the command exits with 0 if any validator signed for every
+    level.
     """
     if latest == (level is not None):
         raise typer.BadParameter("specify either LEVEL or --latest")
@@ -148,11 +149,11 @@ def clients(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """List the recent clients that state an older protocol level, or none.
+    """List recent clients that report an older protocol level or do not report one.
 
-    Queries every node and books instance for the last seven days, or the time since it started. A
-    bank sees only its own clients, and the governor sees all. Exits with 1 if there are any, and
-    with 5 if no server lists its clients.
+    Each node and books instance reports the clients it has seen in the last seven days, or since it
+    started if that is more recent. A bank sees only its own clients, and the governor sees all.
+    Exits with 1 if any outdated clients are found, and with 5 if no server lists its clients.
     """
 
     report = reader.run(
@@ -181,12 +182,12 @@ def raise_(
     undone. If too few validators are ready for a level, the command lists the missing ones and
     exits with 1 without sending that upgrade.
 
-    The command first warns about recent clients that may not understand the new level, but does
-    not stop for them. Run `network level clients` beforehand to see the same list.
+    The command first warns about recent clients that may not understand the new level, but
+    continues with the upgrade. Run `network level clients` beforehand to see the same list.
 
     With `--latest`, the command exits with 0 if the network is already at the latest level. If you
-    combine `--latest` with `--approvals`, the approval file holds the next upgrade, and each later
-    one that the `--ready` files cover.
+    combine `--latest` with `--approvals`, the approval file contains the next upgrade and all later
+    upgrades that the `--ready` files cover.
 
     The command keeps each signed upgrade transaction in a file `raise-….json` in the current
     directory until the transaction's outcome is known. See docs/operations/upgrade.md.

@@ -40,11 +40,11 @@ Columns = Annotated[
 ]
 DateOrder = Annotated[
     Literal["dmy", "mdy"] | None,
-    typer.Option(help="How to read 03/04/2027 if no date in the file shows it."),
+    typer.Option(help="How to read 03/04/2027 if the file's dates are ambiguous."),
 ]
 Opens = Annotated[
     str,
-    typer.Option(metavar="TIME", help="The opening, if the day starts on the evening before."),
+    typer.Option(metavar="TIME", help="Opening time, if the day starts the previous evening."),
 ]
 Levels = Annotated[
     str,
@@ -73,7 +73,7 @@ def simulate_file(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Play a payment file through the ledger's own code, with and without netting.
+    """Simulate settling a payment file with the real ledger code, with and without netting.
 
     The file needs the columns time, amount, and either payer and payee, or counterparty with a
     direction or signed amounts. The columns date, currency, priority and status are optional.

@@ -56,7 +56,7 @@ def activate_spare(
     """Replace your bank's validator with a new node that uses the spare validator id reserved for
     your bank.
 
-    Your bank's root account signs. No approval from other banks is needed. The command refuses if
+    Your bank's root account must sign. No approval from other banks is needed. The command fails if
     the new validator set would have no quorum.
     """
     vote_key_bytes = _parse_hex(vote_key)
@@ -106,8 +106,8 @@ def change(
     """Change the validator set. The change starts a new epoch (a period with a fixed validator
     set).
 
-    The governor's root account must sign. The command refuses if the new validator set would have
-    no quorum.
+    The governor's root account must sign. The command fails if the new validator set would have no
+    quorum.
     """
     entries = []
     checkpoint_keys = []

@@ -58,8 +58,8 @@ def check(config: Config, as_json: Json = False) -> None:
     """Check for problems that would prevent the next start: settings, files, keys, peer
     certificates, permissions, addresses and the ledger.
 
-    Works for validators and observers, running or stopped, and changes nothing. Exits with 1 if
-    there is any problem, even one that affects only a peer.
+    This read-only check works on running or stopped validators and observers. Exits with 1 if there
+    is any problem, even one that affects only a peer.
     """
     from tallystick.cli.node.config_check import check_startup
     from tallystick.server.process.log_setup import configure_logging
@@ -271,7 +271,7 @@ def hand_over(
     as_json: Json = False,
 ) -> None:
     """Transfer leadership to another validator before maintenance. Exits with 0 if this node is not
-    the leader afterwards, or 1 if it still is or does not respond.
+    the leader afterwards, or 1 if it is still the leader or does not respond.
     """
     # the caller may not be able to read the keys
     settings = load_node_settings(config, files=False)

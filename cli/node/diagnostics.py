@@ -31,7 +31,7 @@ def why_stalled(
     token: Annotated[Path, typer.Option(help="File with a token that has the read:all scope.")],
     as_json: Json = False,
 ) -> None:
-    """Show which validators the node is waiting for, since when, and what would unblock it. Exits
+    """Show which validators the node is waiting for, for how long, and how to unblock it. Exits
     with 1 if the node is stalled, halted or not responding.
     """
     settings = load_node_settings(config)

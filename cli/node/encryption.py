@@ -127,7 +127,7 @@ def encrypt_keys(
     config: Config,
     tls: Annotated[
         bool,
-        typer.Option("--tls", help="Also encrypt the TLS key. Other tools can then not read it."),
+        typer.Option("--tls", help="Also encrypt the TLS key. Other tools then cannot read it."),
     ] = False,
     as_json: Json = False,
 ) -> None:

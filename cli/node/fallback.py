@@ -19,16 +19,18 @@ from tallystick.wallet.transport.network_file import FallbackEntry
 
 def set_fallback(
     validator: Annotated[str, typer.Argument(help="The validator's name on the ledger.")],
-    url: Annotated[str, typer.Option(help="Its API address, as https://HOST:PORT.")] = "",
+    url: Annotated[
+        str, typer.Option(help="The validator's API address, as https://HOST:PORT.")
+    ] = "",
     remove: Annotated[bool, typer.Option("--remove", help="Stop using the validator.")] = False,
     *,
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Use another bank's validator whenever yours is down.
+    """Use another bank's validator as a fallback when your usual validator is down.
 
-    Its operator must first run `tallystick node host-bank --fallback`. The command pins the TLS key
-    that the ledger lists for the validator, and adds it to network.json.
+    That validator's operator must first run `tallystick node host-bank --fallback`. The command
+    pins the TLS key that the ledger lists for the validator, and adds it to network.json.
     """
     if remove == bool(url) or not (remove or url.startswith("https://")):
         raise typer.BadParameter("pass either --url https://HOST:PORT or --remove")

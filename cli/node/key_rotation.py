@@ -36,11 +36,11 @@ _RESUME_HINT: Final = "Keep the .next key files, and run the same command again.
 
 
 def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) -> None:
-    """Replace your validator's vote key, in a file or an HSM, and its checkpoint key while it runs.
+    """Rotate a running validator's vote key (in a file or an HSM) and its checkpoint key.
 
-    Run this as the node's user, on its machine. Your bank's root account signs. The old keys are
-    destroyed once the validator has voted with the new ones. To finish a rotation that was
-    interrupted or needed several signatures, run the command again.
+    Run this command on the node's machine, as the node's user. Your bank's root account must sign.
+    The old keys are destroyed once the validator has voted with the new ones. To finish a rotation
+    that was interrupted or needed several signatures, run the command again.
     """
     from tallystick.cli.node.rotation_files import RotationFiles
 

@@ -39,8 +39,9 @@ def replace_validator(
     """Replace your bank's lost or stopped validator with a new node that uses your spare id.
 
     Creates the keys, sends the activation directly to the other validators, downloads the ledger,
-    and puts the new node in place of the old one, also in network.json. Your bank's root account
-    signs. To finish after an interruption or after signing --approvals, run the command again.
+    and replaces the old node with the new one, including its entry in network.json. Your bank's
+    root account must sign. Run the command again to resume after an interruption or once the
+    approval file is signed.
     """
     from tallystick.cli.ledger.ledger_source import read_guard_record
     from tallystick.cli.ledger.progress_output import ProgressDisplay

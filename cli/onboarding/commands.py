@@ -267,8 +267,8 @@ def host_bank(
         bool, typer.Option("--withdraw", help="Stop accepting the bank's tokens.")
     ] = False,
 ) -> None:
-    """Let another bank use this validator. The node accepts the bank's own tokens, only for that
-    bank's accounts.
+    """Let another bank use this validator. The node then accepts tokens issued by that bank, but
+    only for the bank's own accounts.
     """
     from tallystick.cli.onboarding.token_issuers import add_hosted_bank, remove_hosted_bank
 

@@ -17,7 +17,7 @@ OptionalGenesis = Annotated[
 ]
 ErasureCertificates = Annotated[
     list[Path] | None,
-    typer.Option("--certificate", help="Also repeat the erasure recorded in this certificate."),
+    typer.Option("--certificate", help="Also reapply the erasure recorded in this certificate."),
 ]
 VoteKey = Annotated[
     str,

@@ -82,8 +82,8 @@ def pay(
         typer.Option(
             "--allow-hold",
             "--may-wait",
-            help="If an AML rule objects, hold the payment for manual review by the payer's bank, "
-            "with its funds reserved.",
+            help="If the payment violates an AML rule, hold it for manual review by the payer's "
+            "bank, with its funds reserved.",
         ),
     ] = False,
     review_days: ReviewDays = None,
@@ -97,7 +97,8 @@ def pay(
         bool,
         typer.Option(
             "--again",
-            help="Pay a request although its last payment was voided or cancelled, or prepare a file again that was declined.",
+            help="Pay a request even if its last payment was voided or cancelled, or resubmit a "
+            "declined file for approval.",
         ),
     ] = False,
     payer: Payer,

@@ -66,7 +66,7 @@ def list_(
     ended: Annotated[
         bool,
         typer.Option(
-            "--all", help="Include replaced and removed entries, with who ended them and when."
+            "--all", help="Include replaced and removed entries, with who changed them and when."
         ),
     ] = False,
     reader: Reader,

@@ -151,8 +151,8 @@ def erase(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Erase a person by destroying their keys, which makes their data unreadable in the books
-    database and all its backups.
+    """Erase a person's data by destroying their encryption keys. The data becomes unreadable in the
+    books database and all its backups.
 
     Retention obligations are checked first. The command writes a signed erasure certificate;
     `tallystick personal-data certify` records its hash on the ledger.

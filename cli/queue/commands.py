@@ -69,14 +69,14 @@ def pay(
         bool, typer.Option("--allow-hold", "--may-wait", help="Allow a hold for manual review.")
     ] = False,
     wait: Annotated[
-        bool, typer.Option("--wait", help="If it is queued, wait up to --timeout for it to end.")
+        bool, typer.Option("--wait", help="If queued, wait up to --timeout for the outcome.")
     ] = False,
     *,
     sender: Sending,
 ) -> None:
     """Pay now if funds allow, and otherwise queue the payment.
 
-    The exit codes are the same as for `pay`. A queued payment exits with 3: it is not final.
+    The exit codes are the same as for `pay`. The command exits with 3 if the payment is queued.
     """
     earliest_time = _parse_time_option(earliest, "--earliest", time())
     latest_time = _parse_time_option(latest, "--latest", time.max)
@@ -155,7 +155,7 @@ def wait_(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Wait until a queued payment ends. Exits with 3 if it is still queued after --timeout."""
+    """Wait for a queued payment's outcome. Exits with 3 if it is still queued after --timeout."""
 
     async def wait_for_payment(wallet: Wallet) -> tuple[Outcome, Terms]:
         current_outcome = await wallet.fetch_outcome(_build_reference(wallet, payment, payer))
@@ -196,7 +196,7 @@ def priority_(
     *,
     sender: Sending,
 ) -> None:
-    """Change a queued payment's priority. It goes behind the others of that priority."""
+    """Change a queued payment's priority. It moves behind other payments with the new priority."""
     sender.send(
         lambda wallet: wallet.set_priority(
             _build_reference(wallet, payment, payer),
@@ -210,7 +210,7 @@ def priority_(
 @app.command("move-to-front")
 @app.command("front", hidden=True)
 def move_to_front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
-    """Move a queued payment ahead of the others of its priority."""
+    """Move a queued payment ahead of all other payments with the same priority."""
     sender.send(
         lambda wallet: wallet.move_to_front(
             _build_reference(wallet, payment, payer), id=sender.id, timeout_s=sender.timeout_s
@@ -221,7 +221,7 @@ def move_to_front(payment: PaymentArgument, payer: OtherPayer = "", *, sender: S
 @app.command("move-to-end")
 @app.command("end", hidden=True)
 def move_to_end(payment: PaymentArgument, payer: OtherPayer = "", *, sender: Sending) -> None:
-    """Move a queued payment behind the others of its priority."""
+    """Move a queued payment behind all other payments with the same priority."""
     sender.send(
         lambda wallet: wallet.move_to_end(
             _build_reference(wallet, payment, payer), id=sender.id, timeout_s=sender.timeout_s

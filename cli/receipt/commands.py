@@ -136,8 +136,8 @@ def absent(
         typer.Option(
             "--transaction",
             "-x",
-            help="File containing the transaction in hex, such as the file of `pay --keep` or the "
-            "journal of `pay --file`.",
+            help="File containing the transaction in hex, such as the file saved by `pay --keep` "
+            "or the journal of `pay --file`.",
         ),
     ],
     digest: Annotated[
@@ -222,8 +222,8 @@ def verify(
     Accepts receipts, non-inclusion proofs, statements with proofs and ISO 20022 message proofs, and
     shows each check.
 
-    A valid receipt may belong to a different payment. Pass the details that you expect, to check
-    that the payment matches them and has settled.
+    A valid receipt may belong to a different payment. Pass the expected values, such as --payee and
+    --amount, to check that the payment matches them and has settled.
 
     Exit codes: 0 if valid and final, 1 if invalid or unreadable, 3 if valid but interim (true at
     its height, but not the final outcome).

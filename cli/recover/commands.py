@@ -51,8 +51,8 @@ def freeze(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     as_json: Json = False,
 ) -> None:
-    """On a stopped validator that still has its disk: stop voting in the current generation
-    permanently, and write a signed report for the other operators.
+    """Permanently stop voting in the current generation, and write a signed report for the other
+    operators. Run this command on a stopped validator that still has its disk.
     """
     from tallystick.cli.recover.local_node import freeze_node
 
@@ -82,7 +82,7 @@ def plan(
     as_json: Json = False,
 ) -> None:
     """Verify the survivors' reports, show the block from which the network resumes, and write the
-    plan. Needs no keys, and refuses if a final payment could be lost.
+    plan. No keys are needed. The command fails if a final payment could be lost.
     """
     from tallystick.cli.ledger.ledger_source import read_genesis
 
@@ -103,8 +103,9 @@ def apply(
     config: Config,
     as_json: Json = False,
 ) -> None:
-    """On every stopped validator: verify the plan and prepare to resume from its block. A validator
-    without a ledger first downloads one from the survivors, which must be running.
+    """Verify the recovery plan and prepare to resume from its block. Run this command on every
+    validator while it is stopped. A validator without a ledger first downloads one from the
+    surviving validators, which must be running.
     """
     from tallystick.cli.recover.local_node import apply_recovery_plan
 

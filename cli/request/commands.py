@@ -74,7 +74,7 @@ def request(
     *,
     capture: Annotated[
         Literal["automatic", "manual"],
-        typer.Option(help="With manual, paying only reserves the amount until you run `capture`."),
+        typer.Option(help="If manual, the amount is only reserved until you run `capture`."),
     ] = "automatic",
     capture_days: Annotated[
         int, typer.Option(min=1, max=30, help="Days for which manual capture reserves the amount.")
@@ -91,7 +91,8 @@ def request(
 ) -> None:
     """Create a payment request.
 
-    Prints a short text that any payer can pay with `tallystick pay TEXT`. Nothing is sent.
+    Prints the request as a short string that anyone can pay with `tallystick pay TEXT`. Nothing is
+    sent.
 
     \b
       tallystick request 12.50 USD --for order-1001 --as bank-b
@@ -171,7 +172,7 @@ def refund(
         typer.Option(
             "--allow-hold",
             "--may-wait",
-            help="If a rule objects, hold the refund for manual review.",
+            help="Hold the refund for review if it violates a rule.",
         ),
     ] = False,
     leg: Annotated[
@@ -237,8 +238,8 @@ def badge(
     """Sign a payee credential that certifies who owns an account.
 
     The bank signs the payee credential, and the account holder uses it to create payment requests.
-    Verify the account holder's name before you sign, because payers rely on that name. Sign as
-    the bank's root account, or give its credential signer's account with --account.
+    Verify the account holder's name before you sign, because payers rely on that name. Sign as the
+    bank's root account, or pass the account of the bank's credential signer with --account.
     """
 
     async def sign_credential(wallet: Wallet) -> PayeeCredential:

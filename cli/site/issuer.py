@@ -41,14 +41,14 @@ def rotate_issuer(
         ),
     ] = 24,
     force: Annotated[
-        bool, typer.Option("--force", help="Rotate although a node runs release 0.3.0 or earlier.")
+        bool, typer.Option("--force", help="Rotate even if a node runs release 0.3.0 or earlier.")
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Replace your token issuer's key, and sign the tokens in your folder again.
+    """Replace your token issuer's key, and re-sign the tokens in your folder.
 
-    Your servers and the validators that accept your tokens follow by themselves. Running services
-    load their new tokens. If the command is interrupted, run it again.
+    Your servers and the validators that accept your tokens pick up the new key automatically.
+    Running services load their new tokens. If the command is interrupted, run it again.
     """
     with exit_on_error():
         party = PartyFolder.load(folder)

@@ -54,9 +54,9 @@ def move(
 ) -> None:
     """Move your node, books service and gateway to a new address.
 
-    Run this on the machine that has the new address, or behind it. Your root keys sign a gateway's
-    address. If they are offline, the command waits until setup-approval.json is signed. It exits
-    with 3 after the timeout, and continues if you repeat it.
+    Run this command on the machine that is reachable at the new address. A gateway's address must
+    be signed with your root keys. If those keys are offline, the command waits until
+    setup-approval.json is signed. On timeout, the command exits with 3. Run it again to resume.
     """
     from tallystick.cli.bank.setup_command import EXIT_WAITING, set_up_bank
 

@@ -61,8 +61,8 @@ def refresh(
 ) -> None:
     """Approve the new addresses of validators, and of other banks' gateways.
 
-    It takes the validator set from the ledger, and each address from a descriptor or bank file that
-    its owner has signed. Running nodes and services apply the changes.
+    The command reads the validator set from the ledger. Each address comes from a descriptor or
+    bank file signed by its owner. Running nodes and services apply the changes.
     """
     approved: list[str] = []
 

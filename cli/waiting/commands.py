@@ -86,7 +86,7 @@ def list_(*, holder: Holder, json: Json = False) -> None:
 def release(payment: Digest, *, sender: Sending) -> None:
     """Release a held payment.
 
-    Above the bank's dual approval threshold, a second reviewer must also release it.
+    Payments above the bank's dual approval threshold must also be released by a second reviewer.
     """
 
     release_message = ""
@@ -112,7 +112,7 @@ def deny(payment: Digest, *, sender: Sending) -> None:
 
 @app.command()
 def cancel(payment: Digest, *, sender: Sending) -> None:
-    """Cancel one of your own held payments, or free the funds of one that is overdue."""
+    """Cancel one of your held payments, or free the funds of a payment whose review is overdue."""
     sender.call(Wallet.cancel, payment)
 
 
@@ -138,7 +138,7 @@ def set_reviewers(
 ) -> None:
     """Set your bank's reviewers, replacing the previous list.
 
-    The bank's root account can always review.
+    The bank's root account can always review payments, even if it is not on the list.
     """
     thresholds = _parse_asset_amounts(dual_approval_above or [])
 
@@ -148,8 +148,8 @@ def set_reviewers(
 def limits(*, holder: Holder, json: Json = False) -> None:
     """Show how much an account can still send, and which limit applies.
 
-    The data is verified against the genesis file, except for the table of rules, which one node
-    reports. A customer's token gets only the rules that are visible to customers.
+    The data is verified against the genesis file, except for the table of rules, which comes from a
+    single node. With a customer's token, only the rules that are visible to customers are shown.
     """
     account_limits = holder.run_for_account(Wallet.limits)
     if json:

@@ -108,7 +108,8 @@ ReviewDays = Annotated[
     typer.Option(
         min=1,
         max=30,
-        help="If an AML rule objects, hold the payment for manual review for up to this many days.",
+        help="If the payment violates an AML rule, hold it for manual review for up to this "
+        "many days.",
     ),
 ]
 Out = Annotated[Path | None, typer.Option("--out", "-o", help="Save the proof to this file.")]
