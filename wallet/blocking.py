@@ -338,8 +338,9 @@ class BlockingWallet:
             asset: Yield only payments in this asset.
             receipts: Whether to verify each payment against its receipt.
             include_unknown: Whether to also yield entries that this SDK release cannot verify, such
-                as a later kind of payment. They have the status "unknown", an amount of 0 and no
-                receipt, and `received` is False. Do not resume from their `place`.
+                as a payment type from a newer release. These entries have the status "unknown", an
+                amount of 0 and no receipt, and `received` is False. Do not resume from their
+                `place`.
 
         Returns:
             An endless iterator over the payments, in ledger order.

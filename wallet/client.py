@@ -110,8 +110,8 @@ class Wallet(
 
     Create it with `Wallet.connect`, and use it in a single event loop. Close it with `close` or
     `async with`. After the wallet is closed, methods that use the network raise `Closed`. Methods
-    that sign raise `BadFile` if the wallet has no signer or no account. On a network that has not
-    been upgraded far enough for a feature, its methods fail with the reason `NOT_AT_THIS_LEVEL`.
+    that sign raise `BadFile` if the wallet has no signer or no account. If the network's protocol
+    level is too low for a method, the method fails with the reason `NOT_AT_THIS_LEVEL`.
     """
 
     def __init__(

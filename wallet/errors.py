@@ -96,8 +96,8 @@ class BadKeystore(WalletError):
 
 
 class SignerUnavailable(WalletError, OperationalError):
-    """A token or key service did not provide a valid signature. The transaction that it was asked
-    to sign was not sent. This is also an `OperationalError`.
+    """A token or key service did not provide a valid signature. The transaction was not sent. This
+    is also an `OperationalError`.
     """
 
     code = "SIGNER_UNAVAILABLE"
@@ -231,9 +231,10 @@ NotTaken = NotAccepted
 
 
 class SecondSignatureRequired(NotAccepted):
-    """One key of a multi-signature account signed a transaction that needs the full threshold.
+    """A transaction has only one signature, but needs the account's full signature threshold.
 
-    The `reason` is WRONG_KEYS. Collect the other signatures, and send it again with the same id.
+    The `reason` is WRONG_KEYS. Collect the other signatures, and resend the transaction with the
+    same id.
     """
 
 
@@ -270,7 +271,7 @@ class RefundTooLarge(NotSent):
 
 
 class DecisionUnknown(WalletError):
-    """A decision on a screening hit was sent without a response. It may have been recorded."""
+    """A decision on a screening hit or approval got no response, but may have been recorded."""
 
     code = "DECISION_UNKNOWN"
     hint = "Read the hit again to see whether the decision was recorded."

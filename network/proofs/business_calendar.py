@@ -30,7 +30,7 @@ class Phase(Enum):
     """The phase of an asset's business day."""
 
     CONTINUOUS = "continuous"
-    """No calendar is in force."""
+    """No calendar is in effect."""
     OPEN = "open"
     AFTER_CUSTOMER_CUTOFF = "after_customer_cutoff"
     AFTER_INTERBANK_CUTOFF = "after_interbank_cutoff"
@@ -42,16 +42,17 @@ class CalendarRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
 
     format: Literal[1]
     from_ms: TimeMs
-    """The time from which the calendar is in force."""
+    """The time from which the calendar is in effect."""
     days: Annotated[tuple[BusinessDay, ...], Meta(max_length=bounds.CALENDAR_DAYS_MAX + 2)]
     height: Height
     account: Bytes20
     id: Bytes32
-    """With `height` and `account`, the transaction that last changed the calendar."""
+    """Together with `height` and `account`, identifies the last transaction to change the calendar.
+    """
 
     @property
     def until_ms(self) -> int:
-        """The time at which the calendar runs out, or 0 if it has no days."""
+        """The time at which the calendar ends, or 0 if it has no days."""
         return self.days[-1].close_ms if self.days else 0
 
     def closed_by(self, time_ms: int) -> int:
@@ -64,14 +65,15 @@ class CalendarRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
         return self.days[closed_count - 1].close_ms if closed_count else 0
 
     def last_closed_day(self, time_ms: int) -> BusinessDay:
-        """Return the latest day that has closed at `time_ms`. There must be one."""
+        """Return the latest day that has closed at `time_ms`. At least one day must have closed."""
         return self.days[self.closed_by(time_ms) - 1]
 
     def day_at(self, time_ms: int) -> BusinessDay | None:
-        """Return the day that is open or opens next, or None if the calendar is not in force.
+        """Return the day that is open or opens next, or None if the calendar is not in effect.
 
-        A block belongs to the business day of its parent's time, so the first block at or after a
-        close still belongs to that day. So do further blocks of its last netting.
+        A block's business day is determined by its parent's timestamp. The first block at or after
+        the close therefore still belongs to the closing day, as do any further blocks of that day's
+        final netting cycle.
         """
         in_force = self.from_ms <= time_ms < self.until_ms
         return self.days[self.closed_by(time_ms)] if in_force else None

@@ -42,7 +42,7 @@ _RESTRICTIONS_MAX: Final = (
 class StoredLimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The limit rows for one asset and one tier or account, and the change that set them.
 
-    A set whose rows were all removed is kept, so that older changes stay stale.
+    A set whose rows were all removed is kept, so that outdated changes are still rejected as stale.
     """
 
     rows: LimitRows
@@ -165,7 +165,8 @@ class ControlsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
     ] = ()
     """The latest findings on incoming payments, oldest first."""
     incoming_total: Quantity = 0
-    """The number of such findings so far, which shows how many are no longer listed."""
+    """The total number of findings on incoming payments, including any that are no longer listed.
+    """
     holdings: _Amounts = ()
     """For a customer, the balances and `reserved` funds of all its accounts, sorted by asset."""
 

@@ -70,8 +70,8 @@ class Verdict(PaymentFields):
     """The fault model behind the proof.
 
     "BFT": the proof can be false only if at least a third of the validators signed something false.
-    "CFT": a majority signed and validators are assumed only to crash, so a single malicious one can
-    make it false.
+    "CFT": a majority signed and validators are assumed only to crash, so a single malicious
+    validator can forge the proof.
     """
     height: int | None = None
     time_ms: int | None = None
@@ -89,10 +89,11 @@ class Verdict(PaymentFields):
     """The payment details, or None for a non-payment. The money moved only if `status` is
     SETTLED.
 
-    For several legs, it is the leg that matched the expected values, or None if none were given.
+    If the payment has several legs, this is the leg that matched the expected values, or None if
+    you passed no expected values.
     """
     legs: tuple[Payment, ...] = ()
-    """Every leg that the transaction pays. A capture has the captured amount."""
+    """Every leg that the transaction pays. For a capture, the leg shows the captured amount."""
     counterparty_legs: tuple[Payment, ...] = ()
     """For a side of a deal, the legs that the other side pays. They settle together with `legs`,
     but the other side's receipt records them.

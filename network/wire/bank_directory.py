@@ -46,8 +46,8 @@ class BankSummary(NamedTuple):
 class Bank(ParticipantEntry, frozen=True):
     """A bank of the network.
 
-    `keys`, `threshold` and `seed` are those with which the bank joined, and may have been replaced
-    since. `keys` and `seed` are empty if the source of an admitted bank does not list them.
+    `keys`, `threshold` and `seed` are the values from when the bank joined, and may be outdated.
+    For a bank admitted after genesis, `keys` and `seed` are empty if the data source omits them.
 
     Attributes:
         flags: The `BankFlag` restrictions on the whole bank, or 0 if it is active.
@@ -76,10 +76,10 @@ class Banks:
         return _list_founders(genesis.participants).with_updates(updates)
 
     def with_updates(self, updates: Iterable[BankUpdate]) -> "Banks":
-        """Return a directory that also has these admissions and status changes.
+        """Return a copy of the directory with these admissions and status changes applied.
 
-        An update that is itself a `Bank` also supplies an admitted bank's keys. No update changes
-        a known bank's name or keys.
+        An update that is itself a `Bank` also supplies an admitted bank's keys. Updates never
+        change a known bank's name or keys.
         """
         changed_banks: dict[int, Bank] = {}
         for update in updates:
@@ -134,7 +134,7 @@ class Banks:
         return f"participant {bank_id}" if bank is None else bank.name
 
     def describe(self) -> str:
-        """Return the first banks for an error message: "central-bank (1), bank-a (2)"."""
+        """List the first few banks for an error message: "central-bank (1), bank-a (2)"."""
         listed = [f"{bank.name} ({bank.id})" for bank in self][:NAMES_LISTED_MAX]
         return ", ".join(listed) + (", …" if len(self) > NAMES_LISTED_MAX else "")
 

@@ -34,21 +34,22 @@ class ApprovalBatchesMixin(ApprovalsMixin):
         again: bool = False,
         new_payments: bool = False,
     ) -> ApprovalBatch:
-        """Sign the payments of a file, and list them for others to approve as a whole.
+        """Sign the payments in a file, and list them for others to approve as one batch.
 
         Args:
             name: The file's name, which approvers see.
             lines: Up to 5,000 payments of one multi-signature account, each with its line number
                 and the text of its id. Deadlines are extended as in `prepare_approval`.
-            again: Prepare the lines even if the same ones were declined.
-            new_payments: Accept ids that look like reformatted ones of earlier payments.
+            again: Prepare the lines even if an identical batch was declined.
+            new_payments: Accept ids that look like reformatted versions of earlier payment ids.
 
         Returns:
-            The batch. If these lines are already listed or were declined, that batch.
+            The new batch, or the existing batch if these lines are already listed or were declined.
 
         Raises:
             BadFile: The wallet has no signer, or `network.json` lists no books service.
-            NotAccepted: A line is invalid or its id is in use, or the key is not the account's.
+            NotAccepted: A line is invalid or its id is in use, or the key does not belong to the
+                account.
             DecisionUnknown: The response was lost. Repeat the call with the same ids.
             Denied: The token is invalid or does not permit this request.
             Unreachable: The books service could not be reached.
@@ -84,7 +85,7 @@ class ApprovalBatchesMixin(ApprovalsMixin):
             The batch, whose approvals are verified as in `fetch_approval`.
 
         Raises:
-            NotFound: The token may see no batch with this id.
+            NotFound: No batch with this id is visible to the token.
             Untrusted: An approval does not match its id.
             Unreachable: The books service did not respond.
         """
@@ -93,21 +94,21 @@ class ApprovalBatchesMixin(ApprovalsMixin):
     async def approve_batch(
         self, batch: ApprovalBatch, *, timeout_s: float | None = None
     ) -> list[Outcome | WalletError]:
-        """Sign all waiting approvals of a batch, and submit those that then have all signatures.
+        """Sign all waiting approvals in a batch, and submit the fully signed transactions.
 
-        Either all signatures are added or none. Approving again pays nothing twice.
+        The signatures are added atomically. Repeating the call never duplicates a payment.
 
         Args:
             batch: The batch that the user has reviewed. Nothing else is signed.
             timeout_s: The maximum time to wait for the outcomes, in seconds.
 
         Returns:
-            For each approval, what `approve` would return or raise.
+            For each approval, the outcome or error that `approve` would produce.
 
         Raises:
-            NotAccepted: An approval has ended since it was fetched, or the key is not the
-                account's. Nothing was added.
-            Denied: The user or the key prepared this batch.
+            NotAccepted: An approval has ended since it was fetched, or the key does not belong to
+                the account. No signatures were added.
+            Denied: The same user or key prepared this batch.
             DecisionUnknown: The signatures may have been added. Repeat the call.
             Unreachable: The books service could not be reached. Nothing was signed.
         """
@@ -127,11 +128,11 @@ class ApprovalBatchesMixin(ApprovalsMixin):
         return await self._submit_batch(approvals, timeout_s)
 
     async def decline_approval_batch(self, batch: ApprovalBatch, reason: str) -> ApprovalBatch:
-        """Decline all waiting approvals of a batch. Its preparer can also do so.
+        """Decline all waiting approvals in a batch. The preparer can also decline the batch.
 
         Args:
             batch: The batch that the user has reviewed.
-            reason: Why it is declined, for the preparer to read.
+            reason: The reason for declining, which is shown to the preparer.
 
         Returns:
             The declined batch.

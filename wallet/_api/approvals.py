@@ -61,19 +61,20 @@ class ApprovalsMixin(SubmissionMixin):
     async def prepare_approval(self, transaction: Transaction) -> ListedApproval:
         """Sign a transaction of a multi-signature account, and list it for others to approve.
 
-        Its deadline becomes the latest that the network allows, normally a day from now. To
-        prepare whatever `pay`, `pay_request` or another method would send, set
-        `prepares_approvals` instead.
+        The transaction's deadline is extended to the network's maximum, normally a day from now. To
+        make methods such as `pay` and `pay_request` prepare approvals instead of sending, set
+        `prepares_approvals`.
 
         Args:
             transaction: The unsigned transaction.
 
         Returns:
-            The approval. If the same operation is already listed with this id, that approval.
+            The new approval, or the existing one if this operation is already listed with this id.
 
         Raises:
             BadFile: The wallet has no signer, or `network.json` lists no books service.
-            NotAccepted: The key is not the account's, or this kind of transaction cannot be listed.
+            NotAccepted: The key does not belong to the account, or this transaction type does not
+                support approvals.
             OutcomeUnknown: The response was lost. Repeat the call with the same id.
             Denied: The token is invalid or does not permit this request.
             Unreachable: The books service could not be reached.
@@ -97,13 +98,13 @@ class ApprovalsMixin(SubmissionMixin):
         grouped: bool = False,
         payment: tuple[AccountId, PaymentId] | None = None,
     ) -> list[ListedApproval]:
-        """List the approvals of the token's bank, or of the accounts that it is bound to.
+        """List the approvals for the token's bank, or for the accounts that the token is bound to.
 
         Args:
-            ended: List those that no longer accept signatures, instead of the open ones.
+            ended: List closed approvals, which no longer accept signatures, instead of open ones.
             limit: The maximum number of approvals.
             grouped: List only the last approval of each batch, with `batch_size`.
-            payment: List only the approvals of this account's transaction with this id.
+            payment: List only the approvals for this (account, payment id) pair.
 
         Returns:
             The approvals, newest first.
@@ -125,17 +126,18 @@ class ApprovalsMixin(SubmissionMixin):
             The approval, whose transaction is verified against the id.
 
         Raises:
-            NotFound: The token may see no approval with this id.
+            NotFound: No approval with this id is visible to the token.
             Untrusted: The returned transaction does not have this id.
             Unreachable: The books service did not respond.
         """
         return await self._approvals.fetch(approval_id)
 
     async def approve(self, approval: ListedApproval, *, timeout_s: float | None = None) -> Outcome:
-        """Sign an approval with the wallet's key, and submit it if it then has all signatures.
+        """Sign an approval with the wallet's key, and submit it if it is then fully signed.
 
-        Approving again resends the same transaction, which takes effect at most once. A gateway
-        payment is submitted by the gateway, and this call waits up to 30 seconds for that.
+        Approving again resends the same transaction, which takes effect at most once. For a payment
+        from the ISO 20022 gateway, this call waits up to 30 seconds for the gateway to submit the
+        payment.
 
         Args:
             approval: The approval that the user has reviewed.
@@ -145,9 +147,9 @@ class ApprovalsMixin(SubmissionMixin):
             The verified outcome, which is `Interim` for a queued, held or reserved payment.
 
         Raises:
-            NotAccepted: The approval was declined, has expired or is outdated, or the key is not
-                the account's.
-            Denied: The user or the key prepared this approval.
+            NotAccepted: The approval was declined, has expired or is outdated, or the key does not
+                belong to the account.
+            Denied: The same user or key prepared this approval.
             OutcomeUnknown: The transaction may still settle. Repeat the call, unless this is an
                 `ApprovalPending`, which means that more signatures are required.
             Unreachable: The books service could not be reached. Nothing was signed.
@@ -167,11 +169,11 @@ class ApprovalsMixin(SubmissionMixin):
         return await self._submit_approval(approval, timeout_s)
 
     async def decline_approval(self, approval: ListedApproval, reason: str) -> ListedApproval:
-        """Close an approval that still lacks signatures. Its preparer can also do so.
+        """Decline an approval that still needs signatures. The preparer can also decline it.
 
         Args:
             approval: The approval.
-            reason: Why it is declined, for the preparer to read.
+            reason: The reason for declining, which is shown to the preparer.
 
         Returns:
             The declined approval.

@@ -61,24 +61,27 @@ class AuthorizationsMixin(InstructionsMixin):
     ) -> Outcome:
         """Reserve funds for a payee, who can then capture all or part of them.
 
-        You cannot take an authorization back. It ends when the capturer captures or voids it, when
-        your bank denies it, or when it expires. Your limits apply to the whole amount now.
+        You cannot revoke an authorization. It ends when the capturer captures or voids it, when
+        your bank denies it, or when it expires. The full amount counts towards your limits
+        immediately.
 
         Args:
             creditor: The payee's account, as 20 bytes or 40 hex digits.
-            amount: The most that can be captured, as a string such as "12.50" or a `Decimal`.
+            amount: The maximum amount to capture, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
             until: When the authorization expires, or how long it lasts. The default is 7 days and
                 the maximum is 30 days. A retry with the same `id` does not extend it.
-            capturer: The account that decides, such as an escrow agent. Defaults to the payee.
+            capturer: The account that can capture or void the authorization, such as an escrow
+                agent. Defaults to the payee.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is ordered or has provably expired.
 
         Returns:
-            `Interim` with `reserved` and `is_authorized` set if the funds are reserved. It is false
-            in an `if`, because nothing has been paid. Otherwise `Rejected` or `Expired`. A retry
-            after the capture returns `Settled` with the captured amount.
+            `Interim` with `reserved` and `is_authorized` set if the funds are reserved. This
+            outcome is falsy, because nothing has been paid. If no funds were reserved, the result
+            is `Rejected` or `Expired`. A retry after the capture returns `Settled` with the
+            captured amount.
 
         Raises:
             NotSent: An argument is invalid.
@@ -114,14 +117,14 @@ class AuthorizationsMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Take all or part of an authorized amount. The rest returns to the payer.
+        """Capture all or part of an authorized amount. The remainder is returned to the payer.
 
         An authorization can be captured only once. If you repeat the call with the same arguments,
         from any machine, it returns the first result with `settled_before` set.
 
         Args:
-            authorization: The `Authorization`, or the payment request that it answers, or the text
-                of either. The payer's `Interim` outcome or its `Reference` also works.
+            authorization: The `Authorization` or its payment request, as an object or as text. The
+                payer's `Interim` outcome or its `Reference` also works.
             amount: The amount to capture. Defaults to the whole authorized amount.
             id: The idempotency key, as in `pay`. By default it is derived from the authorization
                 and the amount.
@@ -129,10 +132,10 @@ class AuthorizationsMixin(InstructionsMixin):
                 transaction is final or has provably expired.
 
         Returns:
-            `Settled` and `paid`, with the receipt of the payment, which shows the payer and the
-            captured amount. If no server returns that receipt, it has that of the capture itself.
-            `Rejected` has a reason such as ALREADY_CAPTURED, AUTHORIZATION_EXPIRED, VOIDED or
-            DECLINED, and `advice`.
+            `Settled` with `paid` set and the payment's receipt, which shows the payer and the
+            captured amount. If no server returns the payment's receipt, the result contains the
+            capture's receipt instead. A `Rejected` outcome includes `advice` and a reason such as
+            ALREADY_CAPTURED, AUTHORIZATION_EXPIRED, VOIDED or DECLINED.
 
         Raises:
             NotSent: An argument is invalid, or `amount` exceeds the authorized amount
@@ -169,11 +172,11 @@ class AuthorizationsMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """End an authorization without taking anything. The reserved funds return to the payer.
+        """Void an authorization without capturing it. The reserved funds return to the payer.
 
         If you repeat the call, from any machine, it returns the first result with `settled_before`
-        set. That also holds for a payment request that has been authorized again since. To void the
-        new authorization, pass it from `authorizations`, or pass a new `id`.
+        set. This applies even if the payment request has since been authorized again. To void the
+        new authorization, pass its entry from `authorizations`, or pass a new `id`.
 
         Args:
             authorization: The authorization, as for `capture`.
@@ -183,13 +186,13 @@ class AuthorizationsMixin(InstructionsMixin):
 
         Returns:
             The outcome of the void, which is a separate transaction. `Settled` means that the
-            authorization has ended; it is true in an `if`, and is not `paid`. `Rejected` with
-            ALREADY_CAPTURED means that the authorization was paid.
+            authorization has ended. That outcome is truthy, but its `paid` is False. `Rejected`
+            with ALREADY_CAPTURED means that the authorization was paid.
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
             NotFound: The payment request has no open or captured authorization, and this call is
-                not a repeated one.
+                not a retry.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The void may still take effect. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
@@ -211,11 +214,12 @@ class AuthorizationsMixin(InstructionsMixin):
     ) -> list[Authorization]:
         """List the open authorizations in which the wallet's account is payer, payee or capturer.
 
-        Each is verified against its receipt. The wallet trusts the books service to list them all.
+        Each authorization is verified against its receipt. The wallet trusts the books service to
+        return a complete list.
 
         Args:
-            request: List only the authorizations that satisfy this payment request: its payee,
-                amount and time to capture.
+            request: List only the authorizations that match this payment request's payee, amount
+                and capture period.
 
         Returns:
             The authorizations, oldest first.

@@ -56,8 +56,8 @@ class BankChangesMixin(SubmissionMixin):
             The unsigned transaction.
 
         Raises:
-            NotSent: A field is invalid, or another bank has or had the id, the name in any letter
-                case, or one of the keys.
+            NotSent: A field is invalid, or a current or former bank has the same id, the same name
+                (ignoring case) or one of the same keys.
             Unreachable: No node responded.
         """
         entries = await self._fetch_bank_entries()
@@ -87,7 +87,7 @@ class BankChangesMixin(SubmissionMixin):
         endorser: AccountId | str | None = None,
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
     ) -> ChangeBank:
-        """Build a change of a bank's status or a step of a root key recovery, without signing it.
+        """Build an unsigned transaction for a bank status change or a root key recovery step.
 
         The sender is the account that the action requires: the governor, the bank's root account,
         or the wallet's account for an endorsement. To collect several signatures, use
@@ -136,7 +136,7 @@ class BankChangesMixin(SubmissionMixin):
         supply_cap: str | Decimal | None = None,
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
     ) -> ChangeAsset:
-        """Build the governor's change of an asset's issuer or supply cap, without signing it.
+        """Build an unsigned governor transaction that changes an asset's issuer or supply cap.
 
         Args:
             asset: The asset's code.
@@ -182,7 +182,7 @@ class BankChangesMixin(SubmissionMixin):
     ) -> Outcome:
         """Admit a bank and open its root account. The wallet's account must be the governor.
 
-        The bank must call `replace_seed` before it is funded.
+        The new bank must call `replace_seed` before it receives funds.
 
         Args:
             bank: The bank's id, name, root keys, threshold and first seed, from its descriptor.
@@ -206,7 +206,7 @@ class BankChangesMixin(SubmissionMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Stop all payments from a bank and its customers. The wallet must be the governor's.
+        """Stop all payments from a bank and its customers. The governor must sign.
 
         Args:
             bank: The bank's name or id.
@@ -217,7 +217,8 @@ class BankChangesMixin(SubmissionMixin):
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet is not the governor's. Nothing was sent.
+            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
+                sent.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -242,7 +243,8 @@ class BankChangesMixin(SubmissionMixin):
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet is not the governor's. Nothing was sent.
+            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
+                sent.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -261,17 +263,18 @@ class BankChangesMixin(SubmissionMixin):
 
         Args:
             bank: The bank's name or id.
-            final: False stops payments to the bank, so that its accounts can be emptied. True then
-                removes the bank permanently.
+            final: Pass False to stop payments to the bank, so that its accounts can be emptied.
+                Then pass True to remove the bank permanently.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`. The reason of a rejection says what the bank still
+            `Settled`, `Rejected` or `Expired`. A rejection's reason indicates what the bank still
             holds, such as funds, a validator, a role or an asset.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet is not the governor's. Nothing was sent.
+            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
+                sent.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -286,7 +289,7 @@ class BankChangesMixin(SubmissionMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Let a leaving bank be paid again. The wallet's account must be the governor.
+        """Cancel a bank's departure, so that it can be paid again. The governor must sign.
 
         Args:
             bank: The bank's name or id.
@@ -297,7 +300,8 @@ class BankChangesMixin(SubmissionMixin):
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet is not the governor's. Nothing was sent.
+            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
+                sent.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """

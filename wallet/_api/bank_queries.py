@@ -33,7 +33,7 @@ class BankQueriesMixin(WalletBase):
         return await self._bank_lookup.refresh()
 
     async def find_bank(self, name_or_id: str | int) -> Bank | None:
-        """Return a bank. The nodes are queried only if the wallet does not know the bank yet.
+        """Look up a bank. The nodes are queried only if the wallet does not know the bank yet.
 
         Args:
             name_or_id: The bank's participant id, or its name in any letter case.

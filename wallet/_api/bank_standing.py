@@ -69,16 +69,16 @@ class BankStandingMixin(QueriesMixin):
     async def explain_decline(self, outcome: Outcome) -> BankDecline | None:
         """Return the bank whose suspension or departure explains a DECLINED payment.
 
-        The receipt gives only the reason DECLINED. This method compares it with the banks' current
-        status, which is public.
+        The receipt gives only the reason DECLINED. To find the cause, this method checks the banks'
+        current status, which is public.
 
         Args:
             outcome: The payment's outcome.
 
         Returns:
-            The cause, or None if the outcome has another reason or cause, the bank's status has
-            changed since, the token cannot tell which bank the account belongs to, or the nodes do
-            not respond within a few seconds.
+            The cause, or None if the outcome has a different cause or the bank's status has since
+            changed. The result is also None if the token cannot look up the account's bank, or if
+            the nodes do not respond within a few seconds.
 
         Raises:
             Closed: The wallet is closed.

@@ -97,7 +97,7 @@ class WalletBase:
 
         Raises:
             BadFile: No account was given, and the signer's key is not a participant's root key.
-            Unreachable: No account was given, and the nodes did not respond to the search for it.
+            Unreachable: No account was given, and the nodes did not respond to the account lookup.
         """
         if self.own_account is None:
             if self._account_search_outage is not None:

@@ -58,17 +58,17 @@ class CalendarsMixin(GovernanceMixin):
 
         Args:
             asset: The asset code.
-            days: Up to 128 days, for example from `business_days`. Without any, the asset settles
-                around the clock after the current day.
-            within: The first and the last date to replace. Pass it to renew a calendar: the days
-                before and after that period stay. Without it, `days` is the whole calendar.
+            days: Up to 128 days, for example from `business_days`. If the list is empty, the asset
+                settles around the clock after the current day.
+            within: The first and the last date to replace. Use this to renew a calendar and keep
+                the days outside that period. By default, `days` replaces the whole calendar.
             id: The idempotency key, as in `pay`. Random by default.
 
         Returns:
             The unsigned transaction, for `set_calendar` or an approval file.
 
         Raises:
-            NotSent: The days are impossible or conflict with a day that has opened.
+            NotSent: The days are invalid or conflict with a day that has already opened.
             Unreachable: No node responded.
         """
         current_calendar = (await self.calendar(asset)).record
@@ -142,7 +142,7 @@ class CalendarsMixin(GovernanceMixin):
             The unsigned transaction.
 
         Raises:
-            NotSent: There is no such day, it has closed, or it would run into the next day.
+            NotSent: The day does not exist, has closed, or would overlap the next day.
             Unreachable: No node responded.
         """
         calendar = await self.calendar(asset)

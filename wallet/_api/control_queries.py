@@ -14,9 +14,9 @@ class ControlQueriesMixin(GovernanceMixin):
     """The read-only `Wallet` methods for controls."""
 
     async def controls(self, account: AccountId | str) -> AccountControls:
-        """Return an account's restrictions, customer and own limit rows, verified by proofs.
+        """Return an account's proven restrictions, linked customer and account-level limit rows.
 
-        The result is confidential. The token must be that of the account's bank or a supervisor.
+        The result is confidential. The token must belong to the account's bank or a supervisor.
 
         Args:
             account: The account to query.
@@ -37,8 +37,8 @@ class ControlQueriesMixin(GovernanceMixin):
     async def has_public_seed(self, account: AccountId | str) -> bool:
         """Return whether an account still has a public seed, verified by proofs.
 
-        Other banks can work out the balances of such an account until `replace_seed` is called.
-        The token must be that of the account's bank or a supervisor.
+        If the seed is public, other banks can infer the account's balances until `replace_seed` is
+        called. The token must belong to the account's bank or a supervisor.
 
         Args:
             account: The account to query. Only root accounts start with a public seed.
@@ -59,7 +59,7 @@ class ControlQueriesMixin(GovernanceMixin):
         return any(record_key.endswith(bank.seed) for bank in banks if bank.seed)
 
     async def review_change(self, change: Change | ChangePolicy) -> PlannedChange:
-        """Describe a change that another person prepared, next to the values that it replaces.
+        """Describe a change that another person prepared, including the values that it replaces.
 
         Args:
             change: The unsigned transaction, for example from an approval file.
@@ -90,15 +90,15 @@ class ControlQueriesMixin(GovernanceMixin):
     async def replay_change(self, planned: PlannedChange, *, days: int = 30) -> LimitReplay:
         """Report which past payments a change of limits would have treated differently.
 
-        The books service computes the result, which is not verified. It covers only the accounts
-        that the token may read.
+        The books service computes the result, which is not verified. The replay covers only the
+        accounts that the token may read.
 
         Args:
             planned: The result of `plan_change` or `review_change`.
             days: The number of past days to replay, from 1 to 92.
 
         Returns:
-            The totals by result, and the first of the affected payments.
+            The totals by result, and the first payments that would be affected.
 
         Raises:
             NotSent: The change has no limit rows, basic limits or tiers.

@@ -68,7 +68,7 @@ class ControlsMixin(GovernanceMixin):
                 reference or order blocks in this asset.
             asset: For BLOCK_AMOUNT, the asset code.
             customer: Whether to restrict all accounts of the holder's customer.
-            reference: 32 bytes that distinguish this restriction from the bank's others.
+            reference: A 32-byte value that identifies this restriction within the bank.
             order: For the freeze authority, the SHA-256 hash of the legal order.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds.
@@ -109,12 +109,12 @@ class ControlsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Lift one restriction, or some of its flags. Other restrictions stay in force.
+        """Lift one restriction, or some of its flags. Other restrictions remain in effect.
 
         Args:
             holder: The restricted account.
-            flags: The `RestrictionFlag` values to lift. Defaults to all of them. BLOCK_AMOUNT
-                frees the amounts in all assets.
+            flags: The `RestrictionFlag` values to lift. Defaults to all of them. Lifting
+                BLOCK_AMOUNT unblocks the amounts in all assets.
             customer: Whether the restriction is on the holder's customer.
             reference: The reference of the bank's restriction. For a screening hit, this is the
                 digest of the declined payment.
@@ -155,7 +155,7 @@ class ControlsMixin(GovernanceMixin):
     ) -> Outcome:
         """Permanently assign accounts of the wallet's bank to one customer.
 
-        Limits per customer then count these accounts together, including their earlier payments.
+        Per-customer limits then apply to these accounts combined, including their earlier payments.
 
         Args:
             customer: The customer's pseudonym, from `customer_pseudonym`.
@@ -192,9 +192,9 @@ class ControlsMixin(GovernanceMixin):
     ) -> Outcome:
         """Replace the secret seed that hides an account's balances and findings from other banks.
 
-        Every bank must do this once for its root account, whose first seed is in the genesis
-        file. Pending payments, limits and restrictions are unaffected. The new seed can be derived
-        from the receipt, so do not share the receipt.
+        Every bank must replace the seed of its root account once, because the initial seed is in
+        the genesis file. Pending payments, limits and restrictions are unaffected. The new seed can
+        be derived from the receipt, so do not share the receipt.
 
         Args:
             holder: The account to change. Defaults to the wallet's account. A bank's root account
@@ -242,8 +242,8 @@ class ControlsMixin(GovernanceMixin):
 
         Args:
             holder: The account to debit.
-            creditor: The account to credit. A bank must use one of its own accounts whose debits
-                are stopped, and that belongs to no customer.
+            creditor: The account to credit. A bank must use one of its own accounts that is blocked
+                for debits and is not linked to a customer.
             amount: The amount, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
             reference: The reference of the bank's restriction that covers the amount.
@@ -302,7 +302,8 @@ class ControlsMixin(GovernanceMixin):
         """Endorse a change of limits as its author, or a seizure or extension as its cosigner.
 
         The endorsement covers exactly this transaction, including its id and deadline, and cannot
-        be withdrawn. Another account with other keys must then sign and send the transaction.
+        be withdrawn. A different account with different keys must then sign and send the
+        transaction.
 
         Args:
             what: The planned change, the unsigned transaction, or its digest.

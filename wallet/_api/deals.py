@@ -64,31 +64,31 @@ class DealsMixin(InstructionsMixin):
     ) -> Outcome:
         """Commit this account to a deal.
 
-        The first side to commit has its legs reserved. When the other side commits the same terms,
-        all legs settle in one block. Every party can see all legs.
+        When the first side commits, its funds are reserved. When the other side commits to the same
+        terms, all legs settle in one block. Every party can see all legs.
 
         The deal's name is the idempotency key. Repeating the call with the same terms, from any
-        machine and at any time, returns the state of the earlier commitment. If that was rejected,
-        for example for insufficient funds, the call makes a new attempt. The deadline is one of the
-        terms, so a retry must not compute a new one.
+        machine and at any time, returns the state of the earlier commitment. If that commitment was
+        rejected, for example for insufficient funds, the call makes a new attempt. The deadline is
+        one of the terms, so a retry must use the same deadline.
 
         Args:
             deal: The terms, or their text. Check them first if the counterparty wrote them.
-            again: Commit even though the same terms were cancelled earlier. Without it, the call
-                returns that cancellation, so that a late retry cannot undo it.
+            again: Commit even though the same terms were cancelled earlier. By default, the call
+                returns the earlier cancellation, so that a late retry cannot undo it.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is ordered or has provably expired.
 
         Returns:
             `Settled` if all legs have settled. `Interim` if the counterparty has yet to commit;
-            pass it to `wait_for_outcome`. Otherwise `Rejected` or `Expired`. After TERMS_DIFFER,
-            `deal_status` lists the differences.
+            pass it to `wait_for_outcome`. Otherwise `Rejected` or `Expired`. If the reason is
+            TERMS_DIFFER, call `deal_status` to list the differences.
 
         Raises:
-            NotSent: The terms are invalid or past their deadline, or this account has committed or
-                settled other terms under this name.
-            Archived: This account has committed or settled a deal with this name, but no server
-                has that receipt. Do not commit it again under a new name.
+            NotSent: The terms are invalid or past their deadline, or this account has a committed
+                or settled deal with the same name but different terms.
+            Archived: This account has committed or settled a deal with this name, but no server has
+                the receipt. Do not commit it again under a new name.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The deal may still settle. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
@@ -120,14 +120,15 @@ class DealsMixin(InstructionsMixin):
     async def cancel_deal(
         self, deal: Deal | str, *, again: bool = False, timeout_s: float | None = None
     ) -> Outcome:
-        """Withdraw this account's commitment to a deal, and free its reserved legs.
+        """Withdraw this account's commitment to a deal, and release the reserved funds.
 
-        This is possible until the counterparty commits. Repeating the call with the same terms
-        returns the first result with `settled_before` set, and leaves a later commitment in place.
+        You can cancel until the counterparty commits. Repeating the call with the same terms
+        returns the first result with `settled_before` set. It does not cancel a later commitment.
 
         Args:
-            deal: The terms, or their text. Terms that you have tried to commit identify that
-                attempt, even if it has ended. Otherwise only the name and the payers must match.
+            deal: The terms, or their text. If you have tried to commit to these exact terms, the
+                call refers to that attempt, even if it has ended. Otherwise only the name and the
+                payers must match.
             again: Cancel the current commitment under this name, even though these terms were
                 cancelled or have ended in another way.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
@@ -141,7 +142,7 @@ class DealsMixin(InstructionsMixin):
         Raises:
             NotSent: The terms are invalid. Nothing was sent.
             NotFound: This account has not committed to the deal.
-            Archived: The deal has settled or is committed, but no server has that receipt.
+            Archived: The deal has settled or is committed, but no server has the receipt.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The cancellation may still take effect. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
@@ -176,7 +177,7 @@ class DealsMixin(InstructionsMixin):
         return await self._resolve_pending(pending_key, ResolveAction.CANCEL, cancel_id, timeout_s)
 
     async def deal_status(self, deal: Deal | str, *, timeout_s: float | None = None) -> DealStatus:
-        """Return the state of a deal, and how its terms differ from the committed ones.
+        """Return the state of a deal, and how your terms differ from the committed terms.
 
         Both sides are verified against their receipts. The wallet trusts the books service to
         report that the counterparty has committed.
@@ -186,12 +187,12 @@ class DealsMixin(InstructionsMixin):
             timeout_s: How long to retry each lookup, in seconds.
 
         Returns:
-            The status. It is true in an `if` only if these terms have settled.
+            The status. It is truthy only if the deal has settled with these terms.
 
         Raises:
-            NotSent: The terms are invalid, or this account does not pay in the deal.
+            NotSent: The terms are invalid, or this account is not a payer in the deal.
             BadFile: `network.json` lists no books service, and this account is not committed.
-            Archived: The deal has settled or is committed, but no server has that receipt.
+            Archived: The deal has settled or is committed, but no server has the receipt.
             Denied: The token is invalid or may not read this account.
             Unreachable: Too few servers responded, or none has the account's history.
         """
@@ -217,8 +218,8 @@ class DealsMixin(InstructionsMixin):
         """List the deals that involve the wallet's account and to which only one side has
         committed.
 
-        Each is verified against its receipt. Any account can propose a deal to you, so compare the
-        terms with your own records before you commit.
+        Each deal is verified against its receipt. Any account can propose a deal to you, so compare
+        the terms with your own records before you commit.
 
         Args:
             awaiting_me: List only the deals to which this account has yet to commit.

@@ -80,7 +80,7 @@ class PlannedChange:
     """An unsigned governance change with a human-readable description of its effects."""
 
     transaction: Change | ChangePolicy
-    """A `ChangePolicy` has all fields of a `Change`."""
+    """The unsigned transaction. A `ChangePolicy` has all the fields of a `Change`."""
     sentences: tuple[str, ...]
     roles_with_keys: tuple[str, ...] = ()
     """The roles for which the change file names the holder's keys."""
@@ -112,7 +112,7 @@ class GovernanceMixin(SubmissionMixin):
                 maximum validity if that is lower.
 
         Returns:
-            The unsigned transaction and its description. Pass it to `apply_change`.
+            The unsigned transaction and its description. Pass the result to `apply_change`.
 
         Raises:
             NotSent: The change is invalid on this network; the message gives the line and the
@@ -208,9 +208,9 @@ class GovernanceMixin(SubmissionMixin):
     async def check_endorsement(self, transaction: Transaction) -> None:
         """Check that a change, seizure or extension has the endorsement that the ledger requires.
 
-        A rejection with ENDORSEMENT_MISSING would use up the transaction's id, so `apply_change`
-        and `seize` call this first. If the token may not read the endorser's transactions, the
-        check is left to the ledger.
+        A rejection with ENDORSEMENT_MISSING would consume the transaction's id, so `apply_change`
+        and `seize` call this method first. If the token cannot read the endorser's transactions,
+        only the ledger performs the check.
 
         Args:
             transaction: The transaction. See `needs_cosigner` for a seizure or extension.
@@ -243,14 +243,16 @@ class GovernanceMixin(SubmissionMixin):
     async def needs_cosigner(self, transaction: Seize | ExtendDay) -> bool:
         """Return whether a seizure or extension needs a cosigner in addition to its sender's keys.
 
-        Two keys suffice only for a root account at its own bank, for the
-        governor, and for the keys that the freeze authority had when the governor assigned it.
+        Two keys can replace a cosigner only if the sender is a root account acting at its own bank,
+        the governor, or the freeze authority. The freeze authority must use the keys that it had
+        when the governor appointed it.
 
         Args:
             transaction: The transaction, signed or not.
 
         Returns:
-            False if the keys that signed it, or else the account's current keys, are enough.
+            False if the keys that signed the transaction are sufficient. For an unsigned
+            transaction, the account's current keys are checked.
 
         Raises:
             Denied: The token is invalid or may not read the sender's account.

@@ -242,12 +242,12 @@ class HoldsMixin(InstructionsMixin):
                 transaction is final or has provably expired.
 
         Returns:
-            The outcome of the reviewer's decision, which is a transaction of its own, not the
-            outcome of the held payment. `Settled` means that the decision was recorded;
-            `wait_for_outcome` returns the payment's outcome. `Rejected` with the reason NOT_WAITING
-            means that the payment is no longer held. The reasons NOT_PERMITTED, OWN_PAYMENT and
-            SECOND_PERSON mean that a different reviewer must make the decision. For a split or a
-            payment with `review_until`, NOT_PENDING replaces NOT_WAITING and NOT_PERMITTED.
+            The outcome of the reviewer's decision, which is a separate transaction, not the outcome
+            of the held payment. `Settled` means that the decision was recorded; `wait_for_outcome`
+            returns the payment's outcome. `Rejected` with the reason NOT_WAITING means that the
+            payment is no longer held. The reasons NOT_PERMITTED, OWN_PAYMENT and SECOND_PERSON mean
+            that a different reviewer must make the decision. For a split or a payment with
+            `review_until`, NOT_PENDING replaces NOT_WAITING and NOT_PERMITTED.
 
         Raises:
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
@@ -312,7 +312,7 @@ class HoldsMixin(InstructionsMixin):
                 transaction is final or has provably expired.
 
         Returns:
-            The outcome of the cancellation, which is a transaction of its own. `Settled` means that
+            The outcome of the cancellation, which is a separate transaction. `Settled` means that
             the payment was cancelled. `Rejected` with the reason NOT_WAITING means that the payment
             was no longer held, for example because it had already been released or had expired.
 
@@ -344,7 +344,7 @@ class HoldsMixin(InstructionsMixin):
                 the current reviewers.
             dual_approval_above: Per asset code, the amount above which a release requires two
                 reviewers. If you omit it, one reviewer can release any payment. If you pass it,
-                payments in an asset that it does not list always require two reviewers.
+                payments in unlisted assets always require two reviewers.
             id: The idempotency key, as in `pay`. Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
                 been included in a block. The default validity is 600 seconds, or the network's
@@ -416,12 +416,12 @@ class HoldsMixin(InstructionsMixin):
             subject: The kind of attestation.
             value: The attested value, such as a score in basis points.
             basis: The hash of the source of the attested value, such as the fraud model that
-                produced a score. Replace 16 of its bytes with random ones, or the payer can work
-                out the value from a state proof.
+                produced a score. Replace 16 of its bytes with random ones, or the payer can infer
+                the value from a state proof.
             valid_for_s: The number of seconds for which the attestation is valid. It cannot be
-                renewed. Use a few minutes if a missing attestation stops the payment, and
-                otherwise let it last until the payment's deadline. The default is slightly less
-                than the network's maximum validity.
+                renewed. Use a few minutes if a missing attestation blocks the payment. Otherwise,
+                keep the attestation valid until the payment's deadline. The default is slightly
+                less than the network's maximum validity.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 

@@ -52,7 +52,7 @@ class InstructionsMixin(SubmissionMixin):
         review_until: datetime | timedelta | None = None,
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Pay up to 16 accounts atomically: all are paid, or none.
+        """Pay up to 16 accounts atomically: either all accounts are paid or none are.
 
         Each payee sees its share as an ordinary incoming payment. The receipt shows every share to
         every payee. The payer's limits apply to the total.

@@ -90,8 +90,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
         The request is created locally and is not sent to the network. If the asset was added after
         the network was created, call `learn_assets` first. `BlockingWallet` does that
-        automatically. It also checks that the network supports manual capture and splits, which
-        this method cannot do offline.
+        automatically. `BlockingWallet` also checks that the network supports manual capture and
+        splits. This method works offline, so it skips that check.
 
         Args:
             amount: The amount, or None to let the payer choose.
@@ -108,9 +108,9 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 `capture` or `void`.
             capture_within: With manual capture, how long the funds stay reserved. The default is 7
                 days and the maximum is 30 days.
-            split: The amount for each of up to 16 accounts, including your own. The amounts must
-                add up to `amount`, and settle together. The wallet's key signs the split. It cannot
-                be combined with manual capture.
+            split: The amount for each of up to 16 accounts, including your own. The amounts settle
+                together and must add up to `amount`. The wallet's key signs the split. A split
+                cannot be combined with manual capture.
 
         Returns:
             The payment request.
@@ -214,8 +214,9 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """Parse a payment request and verify it offline, against the bank's keys in the genesis
         document, or in its admission receipt in `trust.json`.
 
-        This fails if the bank has replaced its keys or uses a credential signer. Before you show a
-        request to a payer, use `verify_request`, which checks the bank's current keys.
+        Offline verification fails if the bank has replaced its keys or uses a credential signer.
+        Before you show a request to a payer, use `verify_request`, which checks the bank's current
+        keys.
 
         Args:
             request: The payment request, or its text.
@@ -257,9 +258,9 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """Parse a payment request and verify its payee credential against the bank's current keys.
 
         The wallet accepts the bank's keys only if f+1 validators report them, where f is the number
-        of faulty validators that the network tolerates. They must also confirm that a current key
-        of the payee signed the request's `split`, if it has one. This method does not pay the
-        request. Show the payer its `capture` and `split` along with the payee's name.
+        of faulty validators that the network tolerates. The validators must also confirm that a
+        current key of the payee signed the request's `split`, if it has one. This method does not
+        pay the request. Show the payer the payee's name and the request's `capture` and `split`.
 
         Args:
             request: The payment request, or its text.
@@ -317,8 +318,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         is repeated later or from another process.
 
         If the payment is rejected, calling this method again makes a new attempt. The same applies
-        after it has expired. If the payee voided it or the payer cancelled it, the call returns
-        that rejection and reserves nothing, unless you pass `again`.
+        if the payment expired. If the payee voided the payment or the payer cancelled it, the call
+        returns that rejection and reserves nothing, unless you pass `again`.
 
         Args:
             request: The payment request, or its text.
@@ -412,8 +413,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 transaction is final or has provably expired.
             allow_hold: If True, a refund that an AML rule would reject can be held for manual
                 review instead. A held refund counts against the refundable amount.
-            leg: The leg to return, as an index into the payment's `legs`. It is required only if
-                this account received several legs and `payment` is their shared position.
+            leg: The leg to return, as an index into the payment's `legs`. Required only if this
+                account received several legs and `payment` refers to the whole payment.
 
         Returns:
             The refund's outcome: `Settled`, `Rejected` or `Expired`, or `Interim` if it is held.
@@ -459,9 +460,9 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         the same state, even after its database is restored from a backup.
 
         Args:
-            request: A request of this wallet's account, or its text.
-            receipts: Whether to verify each payment against its receipt. The payments of a split
-                and of manual capture are always verified.
+            request: A payment request that belongs to this account, or the request's text.
+            receipts: Whether to verify each payment against its receipt. Split payments and
+                manually captured payments are always verified.
             timeout_s: How long to retry each lookup of a refund.
 
         Returns:
@@ -496,17 +497,17 @@ class PaymentRequestsMixin(AuthorizationsMixin):
     ) -> "RequestStatus":
         """Cancel one of this account's payment requests, and void its open authorizations.
 
-        The cancellation is recorded on the ledger, and repeating the call changes nothing. It does
-        not stop a payer who still has the request's text. A payment that settles after it has the
-        verdict `TOO_LATE` and does not pay the request, so refund that payment.
+        The cancellation is recorded on the ledger. Repeating the call has no effect. A payer who
+        still has the request's text can still send a payment. If that payment settles after the
+        cancellation, it gets the verdict `TOO_LATE` and does not count, so refund it.
 
         Args:
-            request: A request of this wallet's account, or its text.
+            request: A payment request that belongs to this account, or the request's text.
             timeout_s: The maximum time to wait for each transaction, in seconds.
 
         Returns:
-            The request's status, with `cancelled` set. Its state is `paid` if a payment came first,
-            and `processing` while a payment is held for review.
+            The request's status, with `cancelled` set. Its state is `paid` if a payment settled
+            before the cancellation, and `processing` while a payment is held for review.
 
         Raises:
             NotSent: The request belongs to another account or network.

@@ -51,8 +51,8 @@ class QueriesMixin(BankQueriesMixin):
     ) -> Balance:
         """Return an account's proven balances.
 
-        The balances are those at the time `Balance.time_ms`. The balances include this wallet's own
-        payments, unless none of the responding nodes has reached the blocks of those payments yet.
+        The balances are current as of `Balance.time_ms`. They include this wallet's own payments,
+        unless none of the responding nodes has reached the blocks of those payments yet.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -138,8 +138,8 @@ class QueriesMixin(BankQueriesMixin):
 
         Args:
             account: The account to query. Defaults to the wallet's account.
-            limit: The maximum number of entries. The result can exceed it to complete the legs of
-                its last payment.
+            limit: The maximum number of entries. The result can exceed this limit to include all
+                legs of the last payment.
             newest_first: Whether to sort from newest to oldest.
             before: A paging cursor: return only entries before this `Entry.cursor`.
             after: A paging cursor: return only entries after this `Entry.cursor`.
@@ -317,9 +317,9 @@ class QueriesMixin(BankQueriesMixin):
         the stream does not report those funds as an incoming payment. The stream logs a warning
         for each entry that this SDK release cannot verify, and continues.
 
-        Your leg of a split or deal, and a capture, arrive as ordinary payments. If one payment
-        brings you several assets, each has its own `place`. An authorization is not reported until
-        it is captured; see `pending_events`.
+        Captures and your legs of splits and deals arrive as ordinary payments. If you receive
+        several assets in one payment, each has its own `place`. An authorization is not reported
+        until it is captured; see `pending_events`.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -328,8 +328,9 @@ class QueriesMixin(BankQueriesMixin):
             asset: Yield only payments in this asset.
             receipts: Whether to verify each payment against its receipt.
             include_unknown: Whether to also yield entries that this SDK release cannot verify, such
-                as a later kind of payment. They have the status "unknown", an amount of 0 and no
-                receipt, and `received` is False. Do not resume from their `place`.
+                as a payment type from a newer release. These entries have the status "unknown", an
+                amount of 0 and no receipt, and `received` is False. Do not resume from their
+                `place`.
 
         Returns:
             An asynchronous iterator and context manager. The errors below are raised when you use
@@ -429,16 +430,17 @@ class QueriesMixin(BankQueriesMixin):
         return replace(network, level=status.level)
 
     async def list_outdated_clients(self, level: int) -> OutdatedClients:
-        """Return the recent clients of the nodes and books that may not understand a level.
+        """List recent clients of the nodes and books service that may not support a level.
 
-        A bank's token lists only that bank's clients. The governor's token lists all of them.
+        With a bank's token, the list has only that bank's clients. The governor sees all clients.
 
         Args:
             level: The protocol level to upgrade to.
 
         Returns:
-            The clients that stated an older level or none in the last seven days. A server that
-            fails or refuses is named in `OutdatedClients.gaps` instead of raising an error.
+            The clients that reported an older level, or no level, in the last seven days. If a
+            server fails or refuses the request, the call lists that server in
+            `OutdatedClients.gaps` instead of raising an error.
 
         Raises:
             Closed: The wallet is closed.
@@ -459,7 +461,8 @@ class QueriesMixin(BankQueriesMixin):
             given: Validators' readiness signatures that you have already collected in another way.
 
         Returns:
-            The valid signatures, and the reason for each missing one. Pass it to `raise_level`.
+            The valid signatures, and the reason for each missing signature. Pass the result to
+            `raise_level`.
 
         Raises:
             Denied: The token is invalid or may not read this data.

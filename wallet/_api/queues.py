@@ -64,19 +64,21 @@ class QueuesMixin(InstructionsMixin):
     ) -> Outcome:
         """Pay immediately if possible, or else place the payment in the bank's queue.
 
-        Only a bank's root account and its settlement account can queue. From any other account this
-        is an ordinary payment. The cut-offs of the asset's business day apply.
+        Only a bank's root account and its settlement account can queue payments. For any other
+        account, this method sends an ordinary payment. The cut-offs of the asset's business day
+        apply.
 
         Args:
             creditor: The payee's account.
             amount: The amount, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
-            priority: "normal", "high" or "urgent". Urgent and high payments settle in order, and
-                block the account's normal payments while they are queued.
-            earliest: The payment does not settle before this time, or this duration from now.
-            latest: The payment expires if it is still queued at this time, or this duration from
-                now. The default is 24 hours after it becomes due, and the maximum is 30 days.
-            for_customer: Whether the bank pays for a customer, so the customer cut-off applies.
+            priority: "normal", "high" or "urgent". Urgent and high-priority payments settle in
+                order, and block the account's normal payments while they are queued.
+            earliest: The earliest settlement time, as a time or as a duration from now.
+            latest: When the payment expires if it is still queued, as a time or as a duration from
+                now. The default is 24 hours after the payment becomes due, and the maximum is 30
+                days.
+            for_customer: Whether this is a customer payment, subject to the customer cut-off.
             allow_hold: Whether a funded payment can be held for manual review until `latest`.
             id: The idempotency key, as in `pay`. A repeated call returns the first payment's latest
                 outcome, and does not change its priority or times. Random by default.
@@ -89,7 +91,7 @@ class QueuesMixin(InstructionsMixin):
         Returns:
             `Settled`, `Rejected` or `Expired`, or `Interim` with `is_queued` set. The reasons
             QUEUE_FULL, AFTER_CUSTOMER_CUTOFF, AFTER_INTERBANK_CUTOFF and BUSINESS_DAY_CLOSED are
-            final, and use up the id.
+            final and consume the id.
 
         Raises:
             NotSent: An argument is invalid.
@@ -163,7 +165,8 @@ class QueuesMixin(InstructionsMixin):
     ) -> Outcome:
         """Remove a payment from the queue. The payment ends as `Rejected` with the reason REVOKED.
 
-        The wallet's account must be the payer, or the root account or a reviewer of its bank.
+        The wallet's account must be the payer, the root account of the payer's bank, or a reviewer
+        at that bank.
 
         Args:
             payment: An entry of `queue`, the payment's `Interim` outcome or `Reference`, or the id
@@ -174,8 +177,8 @@ class QueuesMixin(InstructionsMixin):
 
         Returns:
             The outcome of the cancellation, which is a separate transaction. `Settled` means that
-            the payment was cancelled. `Rejected` with the reason NOT_PENDING means that it had
-            already ended, or that this account may not cancel it.
+            the payment was cancelled. `Rejected` with the reason NOT_PENDING means that the payment
+            had already left the queue, or that this account may not cancel it.
 
         Raises:
             NotSent: The payment was not sent with `queue_payment`.
@@ -195,8 +198,8 @@ class QueuesMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Move a queued payment behind the others of a new priority. Nothing changes if the payment
-        already has that priority.
+        """Change a queued payment's priority, and place it last among payments with that priority.
+        Nothing changes if the payment already has that priority.
 
         Args:
             payment: The queued payment, as in `cancel_queued`.
@@ -224,7 +227,7 @@ class QueuesMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Move a queued payment ahead of the other payments of its priority.
+        """Move a queued payment ahead of the other payments with the same priority.
 
         Args:
             payment: The queued payment, as in `cancel_queued`.
@@ -248,7 +251,7 @@ class QueuesMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Move a queued payment behind the other payments of its priority.
+        """Move a queued payment behind the other payments with the same priority.
 
         Args:
             payment: The queued payment, as in `cancel_queued`.

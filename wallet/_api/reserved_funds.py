@@ -31,8 +31,8 @@ class ReservedFundsMixin(SubmissionMixin):
     async def reserved_payments(self, holder: AccountId | str) -> list[Interim]:
         """List the holds, authorizations and sides of deals that reserve an account's funds.
 
-        The books service lists them, and each is verified against its receipt. The token must be
-        that of the account's bank or a supervisor.
+        The list comes from the books service. Each entry is verified against its receipt. The token
+        must belong to the account's bank or a supervisor.
 
         Args:
             holder: The paying account.
@@ -81,8 +81,8 @@ class ReservedFundsMixin(SubmissionMixin):
     ) -> Outcome:
         """Deny a pending payment as the freeze authority, so that its funds can be seized.
 
-        An order must stop the payer's debits, or block more of the payment's asset than the payer
-        has available. The funds return at the end of the block.
+        A freeze order must already stop the payer's debits, or block more than the payer's
+        available balance in that asset. The funds return to the payer at the end of the block.
 
         Args:
             payment: An entry of `reserved_payments`, or a pending outcome from `fetch_outcome`.
@@ -91,7 +91,7 @@ class ReservedFundsMixin(SubmissionMixin):
 
         Returns:
             The outcome of the recall. The reason NOT_PENDING means that the payment has ended, or
-            that no order of the wallet's account reaches its funds.
+            that no freeze order from the wallet's account covers the payment's funds.
 
         Raises:
             NotSent: The payment is not pending.

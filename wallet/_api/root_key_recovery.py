@@ -44,9 +44,9 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Propose new root keys for a bank that has lost its own. The governor signs.
+        """Propose new root keys for a bank that has lost its keys. The governor must sign.
 
-        The recovery can be completed after 7 days, for another 7 days, unless the bank objects.
+        Unless the bank objects, the recovery can be completed 7 to 14 days after the proposal.
 
         Args:
             bank: The bank's name or id.
@@ -59,7 +59,8 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: An argument is invalid, or the wallet is not the governor's. Nothing was sent.
+            NotSent: An argument is invalid, or the wallet's account is not the governor. Nothing
+                was sent.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -75,7 +76,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Withdraw the open proposal of new root keys for a bank. The governor signs.
+        """Withdraw the open proposal to replace a bank's root keys. The governor must sign.
 
         Args:
             bank: The bank's name or id.
@@ -86,7 +87,8 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet is not the governor's. Nothing was sent.
+            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
+                sent.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -100,7 +102,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Object to the recovery of your bank's root keys. The bank's root account signs.
+        """Object to the recovery of your bank's root keys. The bank's root account must sign.
 
         The objection applies to the open proposal and to all later ones. A suspended bank can
         object too.
@@ -129,14 +131,15 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Name the account that can override your bank's objection while the bank is suspended.
+        """Appoint the account that can override your bank's objection while the bank is suspended.
 
-        Without an endorser, a thief of the root keys can block a recovery permanently. The bank's
-        root account signs. The first appointment applies immediately, a change after 7 days.
+        Without an endorser, an attacker who steals the root keys can block a recovery permanently.
+        The wallet must use the bank's root account. The first appointment takes effect immediately.
+        Later changes take effect after 7 days.
 
         Args:
-            endorser: An account at another bank than yours and the governor's, or None to remove
-                the endorser.
+            endorser: An account at any bank except yours and the governor's, or None to remove the
+                endorser.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
@@ -163,12 +166,12 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Override a suspended bank's objection to the open proposal. The bank's endorser signs.
+        """Override a suspended bank's objection to a root key recovery. Its endorser must sign.
 
         Args:
             bank: The bank's name or id.
             keys: The new root keys. Get them from the bank's officers, not from the governor. The
-                ledger rejects the endorsement unless they are the proposed ones.
+                ledger rejects the endorsement unless they match the proposed keys.
             threshold: How many of the keys must sign.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds.
@@ -193,7 +196,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Replace a bank's root keys with the proposed ones. The governor signs.
+        """Replace a bank's root keys with the proposed keys. The governor must sign.
 
         Below protocol level 8, the bank must call `revoke_bank_grants` before it is reinstated.
 
@@ -206,7 +209,8 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: No proposal is open, or the wallet is not the governor's. Nothing was sent.
+            NotSent: No proposal is open, or the wallet's account is not the governor. Nothing was
+                sent.
             NotAccepted: The validators refused the transaction before ordering it.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -235,11 +239,11 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             bank: The bank's name or id.
 
         Returns:
-            The roles and reviewers. The result is false if there are none.
+            The roles and reviewers. The result is falsy if the bank has neither.
 
         Raises:
             NotSent: The bank is unknown, or the network's protocol level is too low.
-            Denied: The token is neither the bank's nor a supervisor's.
+            Denied: The token does not belong to the bank or to a supervisor.
             Unreachable: No node responded.
         """
         bank_id = self._resolve_bank(bank, await self._fetch_bank_entries())
@@ -256,14 +260,16 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome | None:
-        """Vacate all of a bank's roles and remove its reviewers. The bank's root keys sign.
+        """Vacate all of a bank's roles and remove its reviewers. The bank's root keys must sign.
 
-        Roles and reviewers take one transaction each, and a suspended bank can send both. The dual
-        approval thresholds stay in force. A repeated call revokes only what remains.
+        The call sends one transaction for the roles and one for the reviewers, and works even if
+        the bank is suspended. The dual approval thresholds remain in effect. A repeated call
+        revokes only the remaining grants.
 
         Args:
             bank: The bank's name or id.
-            id: The idempotency key, as in `pay`. The key for the reviewers is derived from it.
+            id: The idempotency key, as in `pay`. The id of the transaction that removes the
+                reviewers is derived from this key.
             timeout_s: The maximum time to wait for each transaction, in seconds.
 
         Returns:
@@ -272,7 +278,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
 
         Raises:
             NotSent: The bank is unknown, or the network's protocol level is too low.
-            Denied: The token is not the bank's.
+            Denied: The token does not belong to the bank.
             NotAccepted: The validators refused a transaction before ordering it.
             OutcomeUnknown: A transaction may still settle. Call the method again.
         """

@@ -42,8 +42,8 @@ class SigningLimitsMixin(QueriesMixin):
         """Build the transaction that replaces the signing limits of the wallet's account.
 
         The account must have a threshold of 2 or more, and that many keys must sign the result
-        (see `wallet.core.approvals`). One key can then sign payments, splits, authorizations, deals
-        and redemptions within the limits.
+        (see `wallet.core.approvals`). A single key can then sign payments, splits, authorizations,
+        deals and redemptions within the limits.
 
         Args:
             limits: The amounts per payment and per 24 hours by asset code, such as
@@ -83,7 +83,7 @@ class SigningLimitsMixin(QueriesMixin):
     async def signing_limits(
         self, account: AccountId | str | None = None
     ) -> tuple[SigningAllowance, ...]:
-        """Return what one key of a multi-signature account can pay alone, verified by a proof.
+        """Return the proven limits on what a multi-signature account can pay with one signature.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -104,10 +104,10 @@ class SigningLimitsMixin(QueriesMixin):
         return tuple(build_allowance(usage, self.terms, self.now_ms()) for usage in usages.values())
 
     async def signatures_required(self, transaction: Transaction) -> int:
-        """Return how many of its sender's keys must sign a transaction if it is sent now.
+        """Return the number of signatures that a transaction needs if it is sent now.
 
-        Other payments can use up the 24-hour limit in the meantime. Sending with one signature
-        then raises `SecondSignatureRequired`, and leaves the id unused.
+        Other payments can exhaust the 24-hour limit before you send the transaction. Sending it
+        with one signature then raises `SecondSignatureRequired` without consuming the id.
 
         Args:
             transaction: The transaction. Its signatures are ignored.

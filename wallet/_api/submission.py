@@ -167,7 +167,7 @@ class SubmissionMixin(SigningLimitsMixin):
             wait: The state to wait for, as in `send`.
 
         Returns:
-            The transaction's outcome, or that of the earlier payment.
+            The transaction's outcome, or the earlier payment's outcome.
 
         Raises:
             NotSent: The id was already used for a different payment, so long ago that the ledger

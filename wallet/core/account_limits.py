@@ -75,7 +75,7 @@ class RuleUsage:
         per_customer: Whether all accounts of the customer count together.
         threshold: The limit.
         action: "report", "hold" or "reject".
-        visible: Whether the customer may know the row. Never show the others to the customer.
+        visible: Whether the row may be shown to the customer. Never disclose a hidden row.
         used: The total or balance so far. None for a measure that a service attests to.
         headroom: How much more the row allows before its action applies.
         counted_since_ms: When counting began; earlier payments are not included. None if the row
@@ -165,9 +165,7 @@ class Limits:
     verifiable files.
     """
     rules: tuple[RuleUsage, ...] = ()
-    """The limit rows. A token that is bound to accounts gets only the visible
-    ones.
-    """
+    """The limit rows. An account-bound token gets only the rows that are visible to customers."""
 
     __repr__ = format_repr
 

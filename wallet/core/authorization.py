@@ -32,12 +32,12 @@ class Authorization:
 
     Attributes:
         payer: The account whose funds are reserved.
-        payee: The account that a capture pays.
+        payee: The account that receives the captured funds.
         capturer: The only account that can capture or void the authorization.
         amount: The reserved amount, which is the most that can be captured.
         asset: The asset code.
-        expires_ms: The last time at which it can be captured, in Unix milliseconds.
-        request: The commitment of the payment request that it answers, or empty.
+        expires_ms: The capture deadline, in Unix milliseconds.
+        request: The commitment of the associated payment request, or empty if there is none.
         outcome: The verified interim outcome.
     """
 
@@ -57,7 +57,7 @@ class Authorization:
 
     @property
     def expires(self) -> datetime:
-        """The last time at which the authorization can be captured, in UTC."""
+        """The deadline for capturing the authorization, in UTC."""
         return datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=self.expires_ms)
 
 

@@ -83,7 +83,7 @@ class BankStanding:
     status: str
     """One of "active", "suspended", "leaving" and "left"."""
     is_leaving: bool
-    """Whether a departure is under way. A leaving bank that is suspended has the latter status."""
+    """Whether a departure is under way. If the bank is also suspended, `status` is "suspended"."""
     status_height: int
     """The block of the last change of status, or 0 if there was none."""
     admitted_height: int
@@ -95,7 +95,7 @@ class BankStanding:
     endorser: AccountId | None
     """The account that can override an objection while the bank is suspended."""
     next_endorser: AccountId | None = None
-    """The endorser from `endorser_changes_ms` on. None if the pending change removes it."""
+    """The endorser that takes over at `endorser_changes_ms`, or None if the endorser is removed."""
     endorser_changes_ms: int | None = None
     """The block time at which a pending change of endorser applies, or None if none is pending."""
     recovered_ms: int | None = None
@@ -144,7 +144,7 @@ class BankDecline:
 
     @property
     def advice(self) -> str:
-        """The cause with the bank's name, and what to do."""
+        """An explanation that names the bank and says what to do."""
         if not self.is_payers_bank:
             return (
                 f"Accounts at {self.bank} can no longer be paid. Ask the payee for an account at "

@@ -37,11 +37,11 @@ class OpeningHours:
 
     Attributes:
         zone: An IANA time zone, such as "Europe/Berlin".
-        opens: The opening.
-        closes: The close, at which the last netting runs.
-        customer_cutoff: The end of payments for customers. Defaults to the interbank cut-off.
-        interbank_cutoff: The end of the banks' own payments. Defaults to the close.
-        opens_day_before: Whether the opening is on the calendar day before the business date.
+        opens: The opening time.
+        closes: The closing time, when the final netting cycle runs.
+        customer_cutoff: The deadline for customer payments. Defaults to the interbank cut-off.
+        interbank_cutoff: The deadline for interbank payments. Defaults to the closing time.
+        opens_day_before: Whether the day opens on the calendar day before the business date.
         weekend: The weekdays that are not business days, by their English names.
     """
 
@@ -63,15 +63,15 @@ def business_days(
 ) -> tuple[BusinessDay, ...]:
     """Generate the business days of a period, for `Wallet.plan_calendar`.
 
-    A local time that a clock change skips is moved forward by that change. A time that occurs twice
-    means its first occurrence.
+    If a daylight saving change skips a local time, the time moves forward by the length of the gap.
+    If a local time occurs twice, the first occurrence is used.
 
     Args:
         hours: The time zone, opening hours and weekend.
         first: The first date of the period.
         last: The last date. By default, the period ends after 128 business days.
-        holidays: The dates on which the system is closed. A text can also be a range, such as
-            "2027-12-24 to 2027-12-26".
+        holidays: The dates on which the system is closed. A string can also specify a range, such
+            as "2027-12-24 to 2027-12-26".
 
     Returns:
         The days in ascending order.

@@ -72,10 +72,10 @@ _TEXT: Final = TextTokenCodec(Codec(_EncodedDeal, bytes_max=2_304), "TALLYSTICK-
 
 @dataclass(frozen=True, slots=True, init=False)
 class Deal:
-    """The terms of an exchange between two paying accounts. All legs settle, or none.
+    """The terms of an exchange between two paying accounts. The legs settle atomically.
 
     `str(deal)` returns the text to send to the counterparty, and `Deal.read` parses it. The text is
-    not signed and obliges nobody: each side checks the terms and then calls `Wallet.commit`.
+    unsigned and not binding: each side checks the terms and then calls `Wallet.commit`.
 
     Attributes:
         name: The deal's reference. It is the idempotency key for deals between the two payers.
@@ -97,7 +97,7 @@ class Deal:
             name: A reference that both sides use, such as a trade id. The ledger stores only its
                 hash, as it does for a payment id.
             legs: 2 to 16 tuples of (payer, payee, amount, asset), in any order. Exactly two
-                accounts pay. Other accounts can receive, for example a fee.
+                accounts must be payers. Other accounts can receive funds, such as a fee.
             settle_by: The time by which both sides must have committed. It can be up to 30 days
                 after the first commitment. A naive `datetime` is in the local time zone.
 
@@ -153,7 +153,7 @@ class Deal:
 
     @property
     def name_hash(self) -> bytes:
-        """The 32 bytes that stand for the name on the ledger."""
+        """The 32-byte hash that represents the name on the ledger."""
         return to_payment_id(self.name)
 
     def differences(self, theirs: "Deal") -> tuple[str, ...]:
@@ -163,7 +163,7 @@ class Deal:
             theirs: The counterparty's terms.
 
         Returns:
-            One message for each difference. It is empty if the terms match.
+            One message for each difference, or no messages if the terms match.
         """
         differences = list(_describe_leg_differences(self.legs, theirs.legs))
         if self.name_hash != theirs.name_hash:

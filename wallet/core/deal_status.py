@@ -23,11 +23,11 @@ class DealState(StrEnum):
     OPEN = "open"
     """Neither side is committed, and the deadline has not passed."""
     AWAITING_YOU = "awaiting you"
-    """The counterparty has committed these terms. The deal settles when you commit."""
+    """The counterparty has committed to these terms. The deal settles when you commit."""
     AWAITING_COUNTERPARTY = "awaiting counterparty"
-    """You have committed these terms, and your legs are reserved."""
+    """You have committed to these terms, and your legs are reserved."""
     MISMATCHED = "mismatched"
-    """One side has committed or settled different terms under this name."""
+    """A deal with this name is committed or settled, but with different terms."""
     SETTLED = "settled"
     """All legs have settled."""
     CANCELLED = "cancelled"
@@ -66,7 +66,7 @@ class DealStatus:
     Attributes:
         state: The state.
         outcome: The outcome of your latest attempt to commit, or None if there is none.
-        differences: For `MISMATCHED`, how your terms differ from those on the ledger.
+        differences: For `MISMATCHED`, how your terms differ from the terms on the ledger.
     """
 
     state: DealState
@@ -83,7 +83,7 @@ class DealStatus:
 
     @property
     def reserved(self) -> bool:
-        """Whether your legs are reserved under this name, even if for other terms."""
+        """Whether your funds are reserved for a deal with this name, even with different terms."""
         return self.outcome is not None and self.outcome.reserved
 
     def __str__(self) -> str:

@@ -78,12 +78,12 @@ class Told:
 
     @property
     def was_queued(self) -> bool:
-        """Whether the payment is in its bank's queue, or left it with this outcome."""
+        """Whether the payment is in its bank's queue, or was queued before this outcome."""
         return False
 
     @property
     def advice(self) -> str:
-        """What to do about an outcome that did not settle. It can be empty."""
+        """What to do if the transaction did not settle. The advice may be empty."""
         return ""
 
     @property
@@ -104,7 +104,7 @@ class _NotSettled(Told):
 
     @property
     def paid(self) -> Literal[False]:
-        """False, because this outcome proves no payment. One that is not final may still pay."""
+        """Always False. If the outcome is not final, the payment may still settle."""
         return False
 
 
@@ -115,7 +115,7 @@ class _NotInterim(Told):
 
     @property
     def reserved(self) -> Literal[False]:
-        """False, because this outcome proves no reservation of funds."""
+        """False, because this outcome does not prove that funds are reserved."""
         return False
 
     @property
@@ -141,7 +141,7 @@ class Proven(Told, PaymentFields):
         reference: The transaction's identifiers.
         receipt: The verified receipt, if there is one.
         findings: The results of the AML rules.
-        exponents: Decimal places by asset code. Without them, `payment` is None.
+        exponents: Decimal places by asset code. If they are missing, `payment` is None.
     """
 
     __slots__ = ()
@@ -172,8 +172,8 @@ class Proven(Told, PaymentFields):
 
     @property
     def payment(self) -> Payment | None:
-        """The payer, payee and amount, decoded from the signed transaction. None if it moves no
-        money, has several `legs`, or there is no proof.
+        """The payer, payee and amount, decoded from the signed transaction. None if the transaction
+        moves no money or has several `legs`, or if there is no proof.
         """
         if self.exponents is None or not self._signed:
             return None
@@ -183,7 +183,7 @@ class Proven(Told, PaymentFields):
     @property
     def legs(self) -> tuple[Payment, ...]:
         """Every leg of the payment: one for a plain payment, and several for a split or a deal.
-        They have moved only if the outcome is `Settled`.
+        The funds have moved only if the outcome is `Settled`.
         """
         signed = self._transaction
         if self.exponents is None or signed is None:
@@ -193,7 +193,7 @@ class Proven(Told, PaymentFields):
 
     @property
     def was_queued(self) -> bool:
-        """Whether the payment is in its bank's queue, or left it with this outcome."""
+        """Whether the payment is in its bank's queue, or was queued before this outcome."""
         signed = self._transaction
         if self.receipt is None or signed is None:
             return False
@@ -201,7 +201,7 @@ class Proven(Told, PaymentFields):
 
     @property
     def advice(self) -> str:
-        """What to do about an outcome that did not settle. It can be empty."""
+        """What to do if the transaction did not settle. The advice may be empty."""
         if isinstance(self, Interim) and self.is_queued:
             return STILL_QUEUED
         reason = getattr(self, "reason", None)
@@ -240,8 +240,8 @@ class Proven(Told, PaymentFields):
 class Settled(Proven, _NotInterim):
     """Final outcome: the transaction was executed as signed.
 
-    The transaction need not be a payment. A void or a new account is also `Settled`, and is not
-    `paid`.
+    The transaction need not be a payment. Voiding an authorization or opening an account also
+    returns `Settled`, but with `paid` set to False.
 
     Attributes:
         reference: The transaction's identifiers.
@@ -255,14 +255,14 @@ class Settled(Proven, _NotInterim):
     opened: AccountId | None = None
     """The id of the new account, if the transaction was an `OpenAccount`."""
     exponents: Mapping[str, int] | None = field(default=None, repr=False)
-    """Decimal places by asset code. Without them, `payment` is None."""
+    """Decimal places by asset code. If they are missing, `payment` is None."""
     settled_before: bool = False
     """True if the transaction had settled before this call, so that this call paid nothing."""
     request_id: str = field(default="", repr=False)
     """Id of the call that returned this outcome, as it appears in the nodes' logs."""
     stands_for_payment: bool = field(default=False, repr=False)
-    """True if `Wallet.capture` returned the capture's receipt in place of the payment's, which no
-    server returned.
+    """True if `Wallet.capture` returned the capture's receipt because the payment's receipt was
+    unavailable.
     """
 
     __repr__ = format_repr
@@ -272,7 +272,7 @@ class Settled(Proven, _NotInterim):
 
     @property
     def paid(self) -> bool:
-        """Whether a payee received money. With `settled_before`, an earlier call paid it."""
+        """Whether a payee received money. If `settled_before` is set, an earlier call paid."""
         return self.stands_for_payment or bool(decode_legs_by_side(self._signed, {})[0])
 
     def __str__(self) -> str:
@@ -303,8 +303,8 @@ class Rejected(Proven, _NotSettled, _NotInterim):
     exponents: Mapping[str, int] | None = field(default=None, repr=False)
     request_id: str = field(default="", repr=False)
     rejected_before: bool = False
-    """True if this is the rejection of an earlier attempt, with the reason given then. This call
-    sent nothing that can be paid; retry with a new id.
+    """True if this is the rejection of an earlier attempt, with the original reason. This call
+    cannot result in a payment; retry with a new id.
     """
 
     __repr__ = format_repr
@@ -463,7 +463,7 @@ class Interim(Proven, _NotSettled):
 
     @property
     def reserved(self) -> bool:
-        """Whether the payer's funds are reserved. They are not while the payment is queued."""
+        """Whether the payer's funds are reserved. A queued payment does not reserve funds."""
         return self.state == "held"
 
     @property

@@ -29,9 +29,9 @@ class QueuedPayment:
         amount: The amount.
         asset: The asset code.
         priority: The current priority, which can differ from the one that was signed.
-        from_ms: The time at which it was queued, or its earliest time if that is later. It has
-            no meaning while the payment is paused.
-        latest_ms: The time after which it expires. Both times are Unix milliseconds.
+        from_ms: When the payment was queued, or its earliest settlement time if that is later. The
+            value is meaningless while the payment is paused.
+        latest_ms: When the payment expires. Like `from_ms`, this is in Unix milliseconds.
     """
 
     payer: AccountId
@@ -60,8 +60,8 @@ class PaymentQueue:
         asset: The asset code.
         height: The height of the block.
         time_ms: The time of the block, in Unix milliseconds.
-        payments: The payments, front first: urgent, then high, then normal.
-        total: The sum of their amounts.
+        payments: The payments in queue order: urgent, then high, then normal.
+        total: The total amount of the queued payments.
         proof: The verified state record, or the proof that the queue is empty.
     """
 
@@ -94,12 +94,12 @@ class Calendar:
 
     @property
     def phase(self) -> Phase:
-        """The phase at `time_ms`. It is CONTINUOUS if no calendar is in force."""
+        """The phase at `time_ms`. It is CONTINUOUS if no calendar is in effect."""
         return self.record.phase_at(self.time_ms)
 
     @property
     def today(self) -> BusinessDay | None:
-        """The business day that is open or opens next, or None if no calendar is in force."""
+        """The business day that is open or opens next, or None if no calendar is in effect."""
         return self.record.day_at(self.time_ms)
 
     @property

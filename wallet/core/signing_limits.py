@@ -30,7 +30,7 @@ class SigningAllowance:
         per_payment: The largest amount of one payment.
         per_day: The largest total in 24 hours, shared by all of the account's keys.
         used: The total of the single-signature debits in the last 24 hours.
-        remaining: What is left of `per_day`.
+        remaining: The unused part of `per_day`.
     """
 
     asset: str

@@ -136,7 +136,7 @@ class _ReadinessFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Readiness:
-    """The validators that have signed that they support a protocol level, and those that have
+    """Which validators have signed a statement that they support a protocol level, and which have
     not.
     """
 

@@ -72,16 +72,18 @@ class ListedApproval:
             "approved" with no known outcome, "pending", "settled", "rejected", "expired",
             "declined", "outdated" after a change of keys, or "superseded" by another transaction
             with the same id. A gateway payment is "closing" until its decline or expiry is final.
-        transaction: The transaction. It has signatures only once it has all of them.
+        transaction: The transaction. Its signatures are included only after all have been
+            collected.
         threshold: The number of signatures required.
         missing: The number of signatures still required.
         history: The steps so far, oldest first.
-        payee_credential: For a payment request, what is submitted with the transaction.
+        payee_credential: For a payment request, the credential to submit with the transaction.
         reference_text: The text whose hash is the transaction's id, if it is known.
         message: The ISO 20022 message to which a gateway payment's transaction commits.
-        batch: The id of the batch of the payments that came in the same file.
-        batch_size: In a grouped list, how many of the batch's approvals this one stands for.
-        file_name: The payment file, if this is one of its lines. They are approved as a batch.
+        batch: The id of the batch that groups the payments from the same file.
+        batch_size: In a grouped list, the number of approvals that this entry represents.
+        file_name: The name of the file that the payment came from, if any. A file is approved as
+            one batch.
     """
 
     id: str
@@ -99,7 +101,7 @@ class ListedApproval:
 
     @property
     def reference(self) -> Reference:
-        """The identifiers with which the transaction's outcome can be looked up."""
+        """The identifiers for looking up the transaction's outcome."""
         account = AccountId(self.transaction.account)
         id_ = PaymentId(self.transaction.id)
         return Reference(account, id_, TxDigest(bytes.fromhex(self.id)), BodyId(b""))
@@ -107,11 +109,11 @@ class ListedApproval:
 
 @dataclass(frozen=True, slots=True)
 class ApprovalBatch:
-    """The approvals of a payment file, or of the large payments in a hub's file.
+    """The approvals for a payment file, or for the large payments in a file from a payment hub.
 
     Attributes:
         id: The batch's id, in hex.
-        file_name: The payment file's name, or None for a hub's file.
+        file_name: The payment file's name, or None for a file from a payment hub.
         approvals: One approval for each payment, in the file's order.
     """
 

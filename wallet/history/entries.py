@@ -129,7 +129,8 @@ class Entry:
     place: str
     """The entry's permanent position on the ledger, such as `48210-17`. Use it as a cursor.
 
-    If one payment brings the account several legs, each has its own position, such as `48210-17.3`.
+    If the account receives several legs of one payment, each has its own position, such as
+    `48210-17.3`.
     """
     time_ms: int
     account: AccountId
@@ -164,8 +165,8 @@ class Entry:
     receipt: Receipt | None = field(default=None, compare=False)
     """The verified receipt, if one was requested and is available."""
     request: bytes = b""
-    """The commitment that the payment carries: a `PaymentRequest.commitment`, or the root of a
-    message that both banks have. Empty if there is none.
+    """The commitment that the payment carries: a `PaymentRequest.commitment`, or the Merkle root of
+    a message that both banks hold. Empty if there is none.
     """
     order: str = ""
     """The payment request's reference, if this wallet created the request or it was registered with
@@ -186,9 +187,9 @@ class Entry:
     legs: tuple[Payment, ...] = field(default=(), compare=False)
     """All legs of a split, authorization or deal, if the entry was verified against its receipt."""
     is_marker: bool = field(default=False, compare=False)
-    """Whether this is a marker of the ISO 20022 gateway or of a cancelled payment request. A marker
-    is bookkeeping and not a payment: it moves no money, and its counterparty, asset and amount are
-    placeholders.
+    """Whether this is a marker that the ISO 20022 gateway or a request cancellation wrote. A marker
+    is a bookkeeping entry, not a payment: it moves no money, and its counterparty, asset and amount
+    are placeholders.
     """
     has_sibling_legs: bool = field(default=False, compare=False, repr=False)
     """Whether the account has further entries for other legs of this payment."""
@@ -239,9 +240,9 @@ class Entry:
 
     @property
     def cursor(self) -> str:
-        """The entry's own position, from which to resume with the next entry.
+        """The cursor for resuming after this entry.
 
-        It equals `place`, except for the legs that the account pays in one payment.
+        The cursor equals `place`, except when the account pays several legs of one payment.
         """
         number = entry_sort_key(self).number
         return f"{self.payment_place}.{number}" if self.has_sibling_legs else self.place

@@ -49,7 +49,7 @@ class ReplayDifference(Struct, frozen=True):
 
 
 class ReplayOmission(Struct, frozen=True):
-    """The number of payments for which the rows on one measure were left out."""
+    """The number of payments for which the replay skipped the rows of one measure."""
 
     measure: str
     payments: int
@@ -61,7 +61,7 @@ class LimitReplay(Struct, frozen=True):
     Attributes:
         payments: The number of payments that were replayed.
         is_partial: Whether the service stopped before it had covered the whole period.
-        not_replayed: The payments without a recorded score, screening or monitoring result.
+        not_replayed: The payments that have no recorded score, screening or monitoring result.
         totals: The number and sum of the payments, by result.
         differences: The first payments with a different result.
     """

@@ -31,7 +31,7 @@ _QUERY: Final = "events=authorization,deal&receipts=true"
 class PendingEvent:
     """The beginning or the end of an authorization or a deal, read from its verified receipt.
 
-    It is not a payment. `Wallet.incoming` reports the money that a capture or a deal pays.
+    An event is not a payment. Use `Wallet.incoming` to see the funds from a capture or a deal.
 
     Attributes:
         type: `authorization.created`, `.captured`, `.voided` or `.expired`; or `deal.proposed`,

@@ -56,7 +56,7 @@ class ExternalSigner:
             public_key: The secp256k1 public key, as a point or as DER (SubjectPublicKeyInfo).
             sign_digest: Signs a 32-byte digest without hashing it again. It returns DER, or `r`
                 followed by `s`, and raises `OSError` if the key service is unavailable.
-            name: What error messages call the key.
+            name: The key's name in error messages.
 
         Raises:
             SignerUnavailable: The public key is not a secp256k1 key.
@@ -132,8 +132,8 @@ def open_signer(
 
     Args:
         source: The path of a keystore, a `pkcs11:` URI, or `command:` and a command line.
-        password: The keystore's password, or the token's PIN if the URI has no `pin-source`. A
-            function is called only if its result is needed.
+        password: The keystore's password, or the token's PIN if the URI has no `pin-source`. If you
+            pass a function, it is called only when the password is needed.
         timeout_s: The time limit for one external signature. The default is the environment
             variable `TALLYSTICK_SIGNER_TIMEOUT_S`, or else 10 seconds.
 

@@ -100,7 +100,7 @@ class RequestStatus:
     authorizations: tuple[Authorization, ...] = ()
     """The open authorizations that satisfy a request with manual capture, oldest first."""
     cancelled: bool = False
-    """Whether you have cancelled the request. Payments that came before still count."""
+    """Whether you have cancelled the request. Payments made before the cancellation still count."""
 
     def __bool__(self) -> bool:
         return bool(self.state)

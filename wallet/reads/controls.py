@@ -48,7 +48,7 @@ class AccountControls:
 
     @property
     def restrictions(self) -> tuple[Restriction, ...]:
-        """The restrictions on the account, followed by those on its customer."""
+        """The account's restrictions, followed by the customer's restrictions."""
         return self.own.restrictions + (self.customer.restrictions if self.customer else ())
 
 

@@ -20,12 +20,12 @@ _OLDER_RELEASE = "its release does not record clients for this level"
 
 
 class OutdatedClient(msgspec.Struct, frozen=True):
-    """A client that stated an older protocol level, or none.
+    """A client that reported an older protocol level, or no level.
 
     Attributes:
         subject: `token:` and its token's subject, or `key:` and its client certificate's name.
-        participant: The number of its bank, or None if it belongs to none.
-        level: The level that it stated, or None if it stated none.
+        participant: The id of the client's bank, or None if it does not belong to a bank.
+        level: The level that the client reported, or None if it did not report one.
         last_seen_ms: The time of its latest request, in Unix milliseconds.
     """
 
@@ -37,13 +37,14 @@ class OutdatedClient(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class OutdatedClients:
-    """The recent clients that may not understand a protocol level.
+    """The recent clients that may not support a protocol level.
 
     Attributes:
         level: The protocol level.
         clients: The clients, by bank and subject.
-        since_ms: The time since which all responding servers have recorded, or None if none did.
-        gaps: One message for each server whose clients are missing from the list, or may be.
+        since_ms: The start of the period that all responding servers have records for, or None if
+            no server responded.
+        gaps: One message for each server whose clients may be missing from the list.
     """
 
     level: int

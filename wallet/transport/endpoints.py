@@ -74,9 +74,9 @@ class Timeouts:
     connect_s: float = 2.0
     """Timeout for the TCP connection and TLS handshake with one node."""
     attempt_s: float = 5.0
-    """Maximum time that one node gets for a payment before it is also sent to the next node."""
+    """Maximum time to wait for one node before also sending a payment to the next node."""
     bulk_s: float = 15.0
-    """Time that one node gets for a chunk of a bulk submission."""
+    """Time to wait for one node to process a chunk of a bulk submission."""
     answer_s: float = 2.0
     """Timeout for a simple query, and the grace period beyond a timeout that was sent to the
     node.
@@ -85,7 +85,7 @@ class Timeouts:
     """Initial delay between rounds over all nodes. It doubles up to `pause_s_max`."""
     pause_s_max: float = 2.0
     rest_s: float = 0.5
-    """How long a node is tried last after one failure. It doubles with each failure up to
+    """How long a node is deprioritized after one failure. It doubles with each failure up to
     `rest_s_max`.
     """
     rest_s_max: float = 30.0
@@ -96,7 +96,7 @@ class Timeouts:
     settle.
     """
     first_s: float = 1.0
-    """Time that the first node gets for a payment. It doubles for each further node up to
+    """Time to wait for the first node to handle a payment. It doubles for each further node up to
     `attempt_s`, and grows if payments are usually slower.
     """
 

@@ -43,7 +43,7 @@ class EndpointEntry(Struct, frozen=True):
     node: int | None = None
     certificate: str = ""
     owner_bank: int = 0
-    """For a books service, the number of the bank that runs it for itself, or 0 if it is shared."""
+    """For a books service, the id of the bank that owns the instance, or 0 if it is shared."""
     public_url: str = ""
     """The address for other sites, if `url` works only on the server's own machine."""
 
@@ -85,14 +85,14 @@ class Balancer(EndpointEntry, frozen=True, kw_only=True):
 
 
 class FallbackEntry(EndpointEntry, frozen=True):
-    """Another operator's validator, which stands in while the usual endpoints are down."""
+    """Another operator's validator, which is used while the usual endpoints are down."""
 
 
 class ShardEntry(EndpointEntry, frozen=True, kw_only=True):
     """An instance of the books service that has only some banks' data."""
 
     banks: Annotated[tuple[int | str, ...], Meta(min_length=1)]
-    """The banks' numbers. The file may also give their names, which loading resolves."""
+    """The banks' numbers. Bank names in the file are resolved to numbers when it is loaded."""
 
 
 class _Balancers(Struct, frozen=True):
@@ -142,11 +142,11 @@ class NetworkFile(Struct, frozen=True):
     fallbacks: tuple[FallbackEntry, ...] = ()
     """Other operators' validators, which the wallet uses if no endpoint responds in time."""
     path: Path | None = None
-    """The file that this was loaded from. Wallets read it again if a server is unreachable."""
+    """The path of the loaded file. Wallets read it again if a server is unreachable."""
 
     @property
     def books_instances(self) -> tuple[EndpointEntry, ...]:
-        """Every address at which a wallet can reach the books service: shards, then full books."""
+        """Every address at which a wallet can reach the books service, with shards listed first."""
         return (*self.book_shards, *(self.books_balancers or self.books))
 
     @classmethod

@@ -27,7 +27,7 @@ from tallystick.wallet.errors import BadProof
 
 
 def receipt_from_bytes(data: bytes) -> Receipt:
-    """Parse a receipt file without verifying it. Use `verify_receipt` for that.
+    """Parse a receipt file without verifying it. To verify the receipt, call `verify_receipt`.
 
     Args:
         data: The file's content.
@@ -45,7 +45,7 @@ def receipt_from_bytes(data: bytes) -> Receipt:
 
 
 def absence_from_bytes(data: bytes) -> NonInclusionProof:
-    """Parse a non-inclusion proof file without verifying it. Use `verify_absence` for that.
+    """Parse a non-inclusion proof file without verifying it. Then call `verify_absence`.
 
     Args:
         data: The file's content.

@@ -113,7 +113,7 @@ class ChangeBank(PublicEnvelope, frozen=True, tag=26):
 
 
 class ChangeAsset(PublicEnvelope, frozen=True, tag=27):
-    """A transaction of the governor that sets an asset's issuer and supply cap."""
+    """A transaction with which the governor sets an asset's issuer and supply cap."""
 
     asset: AssetCode
     issuer: BankId

@@ -56,15 +56,15 @@ class LimitRow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     per_customer: bool
     """Whether all accounts of the customer count together."""
     threshold: Quantity
-    """In the measure's unit."""
+    """The limit, in the unit of the measure."""
     action: Annotated[int, Meta(ge=1, le=3)]
-    """1 reports, 2 holds and 3 rejects."""
+    """The action to take: 1 to report, 2 to hold or 3 to reject the payment."""
     if_missing: Annotated[int, Meta(ge=0, le=3)] = 0
     """The action if the measure needs an attestation and there is none. 0 allows the payment."""
     wait_ms: Annotated[int, Meta(ge=0, le=bounds.ASSESSMENT_WAIT_MS_MAX)] = 0
     """How long a node waits for that attestation. This does not affect execution."""
     visible: bool = False
-    """Whether the customer may know this limit."""
+    """Whether this limit may be shown to the customer."""
 
 
 LimitRows = Annotated[tuple[LimitRow, ...], Meta(max_length=bounds.LIMIT_ROWS_MAX)]
@@ -77,7 +77,9 @@ class LimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     tier: Annotated[int, Meta(ge=0, le=3)]
     """0 if the set is for an account."""
     holder: Bytes20
-    """The account, or `NO_ACCOUNT` if the set is for a tier. Only a bank sets an account's rows."""
+    """The account, or `NO_ACCOUNT` if the set is for a tier. Only a bank can set rows for an
+    account.
+    """
     rows: LimitRows
     replaces: Bytes32
     """The digest of the current set (`control_records.limit_set_digest`), or zeros if there is
@@ -86,24 +88,24 @@ class LimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
 
 
 class ChangePolicy(Envelope, frozen=True, tag=14):
-    """A transaction that atomically changes limit rows and everything that a `Change` can.
+    """A transaction that atomically changes limit rows and anything that a `Change` covers.
 
     Limit rows apply from the next transaction.
     """
 
     for_bank: bool
-    """If true, the rows and roles are those of the sender's bank, and not of the network."""
+    """If true, the rows and roles apply to the sender's bank instead of the whole network."""
     limits: Annotated[tuple[NewLimit, ...], Meta(max_length=bounds.LIMITS_CHANGED_MAX)]
     tiers: Annotated[tuple[NewTier, ...], Meta(max_length=bounds.TIERS_CHANGED_MAX)]
     assets: Annotated[tuple[NewAsset, ...], Meta(max_length=bounds.ASSETS_ADDED_MAX)]
     roles: Annotated[tuple[NewRole, ...], Meta(max_length=bounds.ROLES_CHANGED_MAX)]
     limit_sets: Annotated[tuple[LimitSet, ...], Meta(max_length=bounds.LIMIT_SETS_CHANGED_MAX)]
-    """Sorted by asset, tier and account."""
+    """The new limit sets, sorted by asset, tier and account."""
     witnesses: Witnesses = ()
 
     @property
     def is_public(self) -> bool:
-        """A bank's own policy is private, and a change of tiers alone concerns their banks."""
+        """Whether all banks may see the change. Bank policies and tier-only changes are private."""
         is_network_change = self.limits or self.assets or self.roles or self.limit_sets
         return not self.for_bank and bool(is_network_change or not self.tiers)
 
@@ -156,7 +158,7 @@ class RestrictionFlag(IntFlag):
     NO_DEBITS = 2
     NO_CREDITS = 4
     CLOSED = 8
-    """Neither debits nor credits."""
+    """The account can neither send nor receive payments."""
     BLOCK_AMOUNT = 16
     """A given amount cannot be spent."""
 
@@ -206,9 +208,9 @@ class Restrict(Envelope, frozen=True, tag=16):
 class Seize(Envelope, frozen=True, tag=17):
     """A transaction that moves restricted money out of an account without its owner's consent.
 
-    It needs two signatures: two keys of the sending account, or an endorsement by `cosigner`.
-    Two keys count only for a root account at its own bank, for the governor, and for
-    the freeze authority's keys that the governor has confirmed.
+    A seizure needs either two keys of the sending account or an endorsement by `cosigner`. Two keys
+    are sufficient only if the sender is a root account acting at its own bank, the governor, or the
+    freeze authority using keys that the governor has confirmed.
     """
 
     holder: Bytes20
@@ -218,7 +220,7 @@ class Seize(Envelope, frozen=True, tag=17):
     amount_minor: Amount
     by_authority: bool
     reference: Bytes32
-    """With `by_authority`, the restriction under which the money is seized."""
+    """Together with `by_authority`, identifies the restriction under which the money is seized."""
     cosigner: Bytes20 = NO_ACCOUNT
     witnesses: Witnesses = ()
 

@@ -53,7 +53,7 @@ class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     """
 
     can_be_pending: ClassVar[bool] = False
-    """Whether its first outcome can be an interim one."""
+    """Whether the transaction can have an interim outcome before its final outcome."""
 
     chain: Chain
     """The network's chain id; see `tallystick.network.wire.genesis.chain_of`."""
@@ -69,17 +69,19 @@ class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
 
     @property
     def is_public(self) -> bool:
-        """Whether every bank may see it once it has settled (see `network.proofs.audience`)."""
+        """Whether all banks may see the settled transaction (see `network.proofs.audience`)."""
         return False
 
     @property
     def affected_accounts(self) -> tuple[bytes, ...]:
-        """The accounts that are not parties, but whose banks may see it once it has settled."""
+        """Accounts that are not parties to the transaction, but whose banks may see it after it
+        settles.
+        """
         return ()
 
     @property
     def is_authorization(self) -> bool:
-        """Whether it reserves funds for a capturer."""
+        """Whether the transaction reserves funds for a later capture."""
         return False
 
     @property
@@ -88,13 +90,13 @@ class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
         return None
 
     def totals_by_asset(self) -> dict[str, int]:
-        """Return the minor units that it can take from its sender, by ascending asset code."""
+        """Return the most that the sender can be debited, in minor units, sorted by asset code."""
         return {}
 
     def find_field_error(self) -> str | None:
         """Return a message for the first inconsistency between the fields, or None.
 
-        A transaction that has one is refused before ordering, with BAD_FIELD. Curve points,
+        An inconsistent transaction is refused before ordering, with BAD_FIELD. Curve points,
         deadlines and anything that depends on state are checked elsewhere.
         """
         return None

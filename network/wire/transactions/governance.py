@@ -84,7 +84,7 @@ class Change(Envelope, frozen=True, tag=8):
 
     @property
     def is_public(self) -> bool:
-        """A change of tiers alone concerns only their accounts' banks."""
+        """Whether all banks may see the change. Only the affected banks see a tier-only change."""
         return bool(self.limits or self.assets or self.roles or not self.tiers)
 
     @property

@@ -33,9 +33,9 @@ class QueueAction(IntEnum):
     SET_PRIORITY = 1
     """Move it to the end of the payments that have `priority`, unless it already has it."""
     MOVE_TO_FRONT = 2
-    """Move it ahead of the other payments of its priority."""
+    """Move it ahead of the other payments with the same priority."""
     MOVE_TO_END = 3
-    """Move it behind the other payments of its priority."""
+    """Move it behind the other payments with the same priority."""
 
 
 class ManageQueue(Envelope, frozen=True, tag=21):
@@ -61,7 +61,7 @@ class ManageQueue(Envelope, frozen=True, tag=21):
 
 
 class BusinessDay(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """One business day of an asset. Each phase starts at its instant, in block time."""
+    """One business day of an asset. The fields give the start of each phase, in block time."""
 
     date: BusinessDate
     open_ms: TimeMs
@@ -78,7 +78,9 @@ class SetCalendar(PublicEnvelope, frozen=True, tag=22):
 
     asset: AssetCode
     days: Annotated[tuple[BusinessDay, ...], Meta(max_length=bounds.CALENDAR_DAYS_MAX)]
-    """In ascending order. If empty, the asset settles around the clock after the current day."""
+    """The days, in ascending order. If empty, the asset settles around the clock after the current
+    day.
+    """
     replaces: Bytes32
     """The digest of the current calendar (`business_calendar.calendar_digest`), or zeros."""
     witnesses: Witnesses = ()

@@ -26,11 +26,12 @@ class SigningLimit(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 class SetSigningLimits(Envelope, frozen=True, tag=25):
     """A transaction that replaces the signing limits of the sender, a multi-signature account.
 
-    Like every transaction other than a debit within the limits, it needs the account's threshold.
+    This transaction always requires the account's full signature threshold.
     """
 
     limits: Annotated[tuple[SigningLimit, ...], Meta(max_length=bounds.SIGNING_LIMITS_MAX)]
-    """Sorted by asset. A debit in an unlisted asset needs the account's threshold."""
+    """The limits, sorted by asset. A debit in an unlisted asset needs the full signature threshold.
+    """
     witnesses: Witnesses = ()
 
     def find_field_error(self) -> str | None:
