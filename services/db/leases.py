@@ -41,6 +41,10 @@ T = TypeVar("T")
 
 POLL_S: Final = 0.5
 """Interval at which a standby tries to take the lease, and a holder checks an expired one."""
+EXPIRED_POLL_S: Final = 0.1
+"""A standby's interval while a lease has expired, but its holder's transaction still locks it."""
+RENEWALS: Final = 5
+"""Renewals per duration. A holder keeps the lease through a stall of four fifths of that time."""
 GRACE_POLLS: Final = 2
 """Polls for which a holder may still renew an expired lease. A poll that a blocked event loop has
 delayed does not count, so that a busy holder keeps the job while no other instance has taken it.
@@ -101,7 +105,7 @@ class Lease:
         self,
         database: Database,
         name: str,
-        duration_s: float = 3.0,
+        duration_s: float = 2.5,
         measure_impairment: Callable[[], int] = int,
     ) -> None:
         self._measure_impairment = measure_impairment
@@ -115,8 +119,11 @@ class Lease:
         self._update = update(LEASES).where(self._is_ours)
         ours = select(LEASES.c.name).where(self._is_ours)
         self._fence = ours.with_for_update(read=True, key_share=True)
+        self._expiry = select(LEASES.c.expires_ms).where(LEASES.c.name == name)
         self._is_first_attempt = True
         self._held_until_s = -math.inf
+        self._remaining_s = math.inf
+        """How long another process's lease had left at the last attempt."""
         self.is_failing = False
         """Whether the database failed the last attempt to take or renew the lease."""
 
@@ -152,13 +159,13 @@ class Lease:
                     log.warning("lost the lease; standing by", lease=self._name)
                     await asyncio.sleep(POLL_S)
                 else:
-                    await releases.wait(POLL_S)
+                    await releases.wait(min(POLL_S, max(EXPIRED_POLL_S, self._remaining_s)))
         finally:
             await self.release()
 
     async def try_acquire(self) -> bool:
         """Take or renew the lease, and return `is_held`. A database failure changes nothing."""
-        started_s = time.monotonic()
+        started_s, self._remaining_s = time.monotonic(), math.inf
         impairment = int(self._measure_impairment())
         if self.is_held:
             self._impairment_as_holder, self._yields_until_s = impairment, started_s + YIELD_S
@@ -204,6 +211,7 @@ class Lease:
             connection.execute(delete(LEASES).where(LEASES.c.name.in_(expired)))
             row = {"name": self._name, "holder": self._holder, **values}
             if not connection.execute(_INSERT, row).rowcount:
+                self._remaining_s = ((connection.scalar(self._expiry) or 0) - now_ms) / 1000
                 return 0.0
         return math.inf if is_sqlite else self._duration_s
 
@@ -230,5 +238,6 @@ class Lease:
 
     async def _renew_until_lost(self) -> None:
         while self._held_until_s > -math.inf:
-            await asyncio.sleep(self._duration_s / 3)
+            is_unlimited = self._held_until_s == math.inf
+            await asyncio.sleep(self._duration_s / (2 if is_unlimited else RENEWALS))
             await self.try_acquire()

@@ -12,6 +12,7 @@ from sqlalchemy import text, update
 
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.services.db import leases, session_monitor
+from tallystick.services.db.changes import Watch
 from tallystick.services.db.connections import READERS, open_database
 from tallystick.services.db.errors import Unreachable
 from tallystick.services.db.leases import LEASES, Lease, LeaseLost
@@ -190,3 +191,20 @@ async def test_error_during_cleanup_does_not_replace_a_cancellation(postgres):
     await cancel_and_wait(task)
     assert task.cancelled()
     assert await database.write(leases.read_clock_ms) > 0
+
+
+async def test_standby_tries_again_when_the_lease_expires(postgres, monkeypatch):
+    _, database = postgres
+    monkeypatch.setattr(leases, "POLL_S", 3_600)
+    assert await Lease(database, "job", 1).try_acquire()
+    events = asyncio.Queue()
+    timeouts_s = []
+
+    async def wait(_watch, timeout_s):
+        timeouts_s.append(timeout_s)
+        await asyncio.sleep(timeout_s)
+
+    monkeypatch.setattr(Watch, "wait", wait)
+    async with running(Lease(database, "job"), events):
+        assert await events.get() == "started"
+    assert all(timeout_s <= 1 for timeout_s in timeouts_s)
