@@ -229,7 +229,7 @@ class Issuer:
         return response_body
 
     def _build_tls_context(self) -> ssl.SSLContext:
-        """Build a TLS context. Each request gets its own, so renewed certificates apply at once."""
+        """Build a TLS context. Each request gets a new one, to pick up renewed certificates."""
         try:
             context = ssl.create_default_context(cafile=self._authority)
             if self._certificate is not None:

@@ -154,7 +154,7 @@ class Watch:
     async def wait(self, timeout_s: float = FALLBACK_S, interval_s: float = 0.0) -> None:
         """Return once there has been a change since the last return, or after `timeout_s`.
 
-        Two returns are at least `interval_s` apart. An idle loop therefore reacts at once, and a
+        Two returns are at least `interval_s` apart. An idle loop therefore reacts immediately; a
         busy one handles its changes in batches.
         """
         signal = self._signal

@@ -164,7 +164,7 @@ class UsedIds:
     async def find_candidates(
         self, account: AccountId, ids: Sequence[bytes], timeout_s: float | None = None
     ) -> tuple[set[bytes], bool]:
-        """Ask f+1 validators at once which of these ids an account may have used.
+        """Ask f+1 validators concurrently which of these ids an account may have used.
 
         Returns:
             Those ids, or all if the validators cannot tell, and whether the result covers the full

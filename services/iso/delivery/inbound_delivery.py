@@ -172,15 +172,15 @@ class InboundDelivery:
         self._log_due_ms = {}
         # Messages that were left undelivered can be past their deadlines.
         if batch.overdue is not None and delivered_count == len(batch.deliverable):
-            await self._delete_expired(batch.overdue, batch.ledger_ms)
+            await self._delete_expired_messages(batch.overdue, batch.ledger_ms)
         return delivered_count
 
-    def _log_retries(self, why: str) -> None:
+    def _log_retries(self, reason: str) -> None:
         """Log the messages of a failed pass, whether or not screening would have withheld them."""
         now_ms = self._clock_ms()
         for key, due_ms in self._log_due_ms.items():
             if due_ms <= now_ms:
-                log_payment("incoming message will be retried", key.id, bank=key.bank, why=why)
+                log_payment("incoming message will be retried", key.id, bank=key.bank, why=reason)
                 self._log_due_ms[key] = now_ms + RETRY_LOG_MS
 
     def _read_batch(self, snapshot: ReadSnapshot) -> _Batch:
@@ -245,7 +245,7 @@ class InboundDelivery:
         }
         return len(await self._outbox.add("received", record_batch, files))
 
-    async def _delete_expired(self, overdue: Sequence[Key], ledger_ms: int) -> None:
+    async def _delete_expired_messages(self, overdue: Sequence[Key], ledger_ms: int) -> None:
         """Delete the messages whose payments can no longer settle, except those in `overdue`."""
         write, cutoff_ms = self._books.database.write_durably, ledger_ms - RETENTION_MARGIN_MS
         await write(interbank_store.extend_deadlines_to, overdue, ledger_ms)

@@ -179,13 +179,13 @@ class Intake:
             if isinstance(group, Exception):
                 yield _to_rejection_or_error(group)
                 continue
-            refused = await self._select_refused(group)
+            refused = await self._select_refused_files(group)
             accepted = [file for index, file in enumerate(group) if index not in refused]
             results = iter(await self._ingest_group(accepted) if accepted else ())
             for index in range(len(group)):
                 yield refused.get(index) or next(results)
 
-    async def _select_refused(self, files: Sequence[_SmallFile]) -> dict[int, Refused]:
+    async def _select_refused_files(self, files: Sequence[_SmallFile]) -> dict[int, Refused]:
         """Return the error for each request that an overloaded gateway refuses, by position.
 
         Resends and inquiries pass, because they concern payments that may have been made.
@@ -228,7 +228,9 @@ class Intake:
         async def insert(
             messages: Sequence[NewMessage], expects_new: bool = False
         ) -> tuple[dict[bytes, message_store.MessageRow], bool]:
-            return await self._database.write_durably(self._insert_released, messages, expects_new)
+            return await self._database.write_durably(
+                self._insert_released_messages, messages, expects_new
+            )
 
         legacy = LegacyOrders(self._database, self._duplicates.read_stored_messages)
         batch = [message for file in files for message in file.messages]
@@ -249,7 +251,7 @@ class Intake:
             )
         return results
 
-    def _insert_released(
+    def _insert_released_messages(
         self, connection: Connection, messages: Sequence[NewMessage], expects_new: bool = False
     ) -> tuple[dict[bytes, message_store.MessageRow], bool]:
         """Insert messages that are ready for processing. Return their rows by key, and whether the

@@ -39,7 +39,7 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.payment.payment_lookup import (
     find_outcome_for_used_id,
-    select_possibly_used,
+    select_possibly_used_ids,
 )
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import get_marker_note
@@ -171,12 +171,12 @@ class DuplicateCheck:
         if is_complete:
             return candidates
 
-        def select_indexed(snapshot: ReadSnapshot) -> set[bytes]:
+        def select_indexed_ids(snapshot: ReadSnapshot) -> set[bytes]:
             is_covered = account == self._wallet.account and not self._is_behind(snapshot)
-            return select_possibly_used(snapshot, account, ids) if is_covered else set(ids)
+            return select_possibly_used_ids(snapshot, account, ids) if is_covered else set(ids)
 
         try:
-            return candidates | await self._books.run_query(select_indexed)
+            return candidates | await self._books.run_query(select_indexed_ids)
         except Refused:
             return set(ids)
 

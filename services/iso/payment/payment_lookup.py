@@ -146,7 +146,7 @@ def find_outcome_for_used_id(snapshot: ReadSnapshot, account: bytes, id_: bytes)
     return None if row is None else IdUse(*row)
 
 
-def select_possibly_used(
+def select_possibly_used_ids(
     snapshot: ReadSnapshot, account: bytes, ids: Sequence[bytes]
 ) -> set[bytes]:
     """Return those of these ids that an account may have used in the indexed history.

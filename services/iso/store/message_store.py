@@ -126,7 +126,7 @@ def add_messages(
     now_ms: int,
     due_ms: int | None = None,
 ) -> None:
-    """Insert messages from a file that is still being read. With `due_ms`, release them at once."""
+    """Insert messages from a file that is still being read. With `due_ms`, also release them."""
     rows = [
         {
             "key": message.key,
