@@ -208,3 +208,13 @@ async def test_standby_tries_again_when_the_lease_expires(postgres, monkeypatch)
     async with running(Lease(database, "job"), events):
         assert await events.get() == "started"
     assert all(timeout_s <= 1 for timeout_s in timeouts_s)
+
+
+async def test_work_restarts_after_another_process_held_the_lease_unnoticed(database):
+    lease, events = Lease(database, "job", 1.5), asyncio.Queue()
+    async with running(lease, events):
+        assert await events.get() == "started"
+        take_and_release = update(LEASES).values(holder="other", expires_ms=0)
+        await database.write(lambda connection: connection.execute(take_and_release))
+        assert [await events.get(), await events.get()] == ["cancelled", "started"]
+        await database.write(lease.check_held)
