@@ -97,10 +97,8 @@ class PaymentHubs:
     async def offer(self) -> bool:
         """Post a payment, and wait until it is complete. Return False if it is refused with 429."""
         message, uetr, files = self._prepare_payment()
-        url = f"{next(self._payers).url}/v1/iso20022"
-        async with self._session.post(url, data=message) as response:
-            content = await response.read()
-        if response.status == 429:
+        status, content = await self._post(f"{next(self._payers).url}/v1/iso20022", message)
+        if status == 429:
             self.sent -= 1
             for kind in files:
                 del self._expected[kind, uetr]
@@ -157,11 +155,17 @@ class PaymentHubs:
     async def _post_until_settled(self, message: bytes) -> None:
         url = f"{next(self._payers).url}/v1/iso20022"
         while True:
+            status, content = await self._post(url, message)
+            if status != 429 and is_settled(content):
+                return
+            await asyncio.sleep(RETRY_S)
+
+    async def _post(self, url: str, message: bytes) -> tuple[int, bytes]:
+        """Return the response's status and body, and resend after a connection error."""
+        while True:
             try:
                 async with self._session.post(url, data=message) as response:
-                    content = await response.read()
-                if response.status != 429 and is_settled(content):
-                    return
+                    return response.status, await response.read()
             except aiohttp.ClientConnectionError:
                 self.connection_errors += 1
             await asyncio.sleep(RETRY_S)

@@ -16,6 +16,7 @@ from benches.iso import build_transfer_xml
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
+from tallystick.network.iso20022 import messages
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.node.api import ledger_reads
 from tallystick.server.http.credential_store import CredentialStore
@@ -112,15 +113,20 @@ def build_payments(count: int, has_transaction_ids: bool = False) -> list[str]:
 
 async def measure_batch(hub, post, folder: Path, texts: list[str]):
     keys, endpoints = hub.gateway.worker._parts.vault, hub.gateway.monitor.wallet.endpoints
-    exchange = endpoints.exchange
+    exchange, build_message = endpoints.exchange, messages._build_message
 
     def count_request(endpoint, method, path, *arguments, **options):
         work.add("node requests", path)
         return exchange(endpoint, method, path, *arguments, **options)
 
+    def count_parse(*arguments):
+        work.add("parses")
+        return build_message(*arguments)
+
     keys.clear_cache()
     with count_work(hub.database, keys, folder) as work, pytest.MonkeyPatch.context() as patch:
         patch.setattr(endpoints, "exchange", count_request)
+        patch.setattr(messages, "_build_message", count_parse)
         assert (await post(*texts)).count("<TxSts>ACSC<") == len(texts)
     return work
 
@@ -144,6 +150,7 @@ async def test_work_per_batch_does_not_grow_with_its_size(payer, tmp_path, deliv
         for size in (1, 20):
             work = await measure_batch(hub, post, tmp_path, build_payments(size))
             expected = Counter(PER_BATCH) + Counter(encryptions=ENCRYPTIONS_PER_PAYMENT * size)
+            expected["parses"] = 2 * size  # once at each bank
             if deliver_to == "folder":
                 expected += Counter(FOLDER_PER_BATCH) + Counter(fsyncs=size)
             assert work.counts == expected, work.describe()

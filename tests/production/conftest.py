@@ -26,6 +26,7 @@ from tests.fork_server import ForkServer  # noqa: E402
 from tests.lifecycle.conformance import extend_timeouts  # noqa: E402
 from tests.lifecycle.harness import LifecycleHarness  # noqa: E402
 from tests.production.lifecycle_run import play_histories, start_webhook_receiver  # noqa: E402
+from tests.selection import get_rotation, group_by_function  # noqa: E402
 
 FORMS = PRODUCTION_FORMS
 ONLY_FORM = os.environ.get("TALLYSTICK_TEST_FORM")
@@ -40,8 +41,12 @@ class Deployment(NamedTuple):
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Generator[None]:
     """Run the tests form by form, whatever order other plugins have chosen."""
+    if ONLY_FORM and config.option.select == "ci":
+        check_both_forms([item for item in items if item.path.parent == Path(__file__).parent])
     yield
     positions = [
         index for index, item in enumerate(items) if item.path.parent == Path(__file__).parent
@@ -56,6 +61,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> Generator[None]:
     if ONLY_FORM:
         omitted = {item for item in own_items if get_form(item) != ONLY_FORM}
         items[:] = [item for item in items if item not in omitted]
+
+
+def check_both_forms(items: list[pytest.Item]) -> None:
+    """CI runs only one form, so each function needs a fixed case in both."""
+    for cases in group_by_function(items).values():
+        if {get_form(case) for case in cases if not get_rotation(case)} != set(FORMS):
+            raise pytest.UsageError(f"{cases[0].nodeid} needs a fixed case in each form.")
 
 
 def get_form(item: pytest.Item) -> str:

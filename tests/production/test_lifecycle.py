@@ -101,11 +101,11 @@ def test_payee_bank_gets_same_outcome(
     conformance.check_payee_reader(harness, interface, history)
 
 
-@pytest.mark.parametrize("deployment", ["confidential"], indirect=True)
 @pytest.mark.parametrize(
     "history", rotate_by_history((row.name,) for row in BETWEEN_BANKS if not is_shown_to_payee(row))
 )
-def test_payee_bank_cannot_find_unpaid_payment(harness: LifecycleHarness, history: str) -> None:
+def test_payee_bank_cannot_read_unpaid_payment(harness: LifecycleHarness, history: str) -> None:
+    """On a confidential network, it cannot even tell that the payment exists."""
     payment = harness.payments[conformance.READER_SENDER, history]
     site, token = harness.sites[PAYEE_BANK], harness.get_token(PAYEE_BANK)
     for server in (site.node, site.indexer):
@@ -113,8 +113,9 @@ def test_payee_bank_cannot_find_unpaid_payment(harness: LifecycleHarness, histor
             server.call("GET", f"/v1/receipts/{payment.payer.id.hex()}/{id_.hex()}", token=token)
             for id_ in (payment.id, bytes(32))
         )
-        assert (real.status, real.code) == (invented.status, invented.code)
         assert real.status >= 400
+        if site.feed_bank:
+            assert (real.status, real.code) == (invented.status, invented.code)
 
 
 def test_web3_supply_includes_other_banks(harness: LifecycleHarness) -> None:
