@@ -304,7 +304,7 @@ async def _check_readiness(parts: GatewayApiDependencies) -> tuple[list[str], li
     )
     instance_causes = {
         "the signing key is unavailable": worker.signer_error,
-        "an output folder cannot be written": parts.outbox.has_folder_error,
+        "an output folder cannot be written": parts.outbox.failed_kinds,
     }
     # With these, the instance can still store messages and serve the outbox.
     other_causes = {

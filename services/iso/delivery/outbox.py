@@ -55,8 +55,8 @@ class Outbox:
     def __init__(self, database: Database, now_ms: Callable[[], int], folder: Path | None) -> None:
         """`folder` contains the output folders. It is None if the hub fetches over HTTPS."""
         self.folder = folder
-        self.has_folder_error = False
-        """Whether the last attempt to write a file failed."""
+        self.failed_kinds: set[Kind] = set()
+        """The kinds whose folder could not be written at the last attempt."""
         self._database = database
         self._now_ms = now_ms
         self._loaders: dict[Kind, Loader] = {}
@@ -199,7 +199,6 @@ class Outbox:
         names = [entry.file_name for entry in entries]
         await asyncio.to_thread(folder.publish_only, names, files, folder_id)
         await self.acknowledge([entry.id for entry in entries])
-        self.has_folder_error = False
         await self.trace_delivery(entries)
         return entries
 
@@ -213,8 +212,9 @@ class Outbox:
                 self._recovered.discard(kind)
                 yield self._folders[kind]
                 self._recovered.add(kind)
+                self.failed_kinds.discard(kind)
             except OSError as error:
-                self.has_folder_error = True
+                self.failed_kinds.add(kind)
                 # A file's name would tell the log's readers which payment screening has cleared.
                 raise OSError(error.errno, error.strerror, f"{self.folder}/{kind}") from None
 
@@ -230,4 +230,3 @@ class Outbox:
             ids = [entry.id for entry in entries]
             await self._database.write_durably(outbox_store.delete_entries, ids)
         await asyncio.to_thread(folder.reset)
-        self.has_folder_error = False
