@@ -14,20 +14,21 @@ from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import Assessment
 from tallystick.services.books.compliance.alerts.store import AlertSource
 from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.database.store.fraud_tables import IN_FLIGHT
+from tallystick.services.books.database.store.fraud_tables import FILES, IN_FLIGHT
 from tallystick.services.db.connections import open_database
 from tallystick.services.db.leases import Lease, LeaseLost
 from tallystick.services.fraud import service
 from tallystick.services.fraud.config import MonitoredBank
 from tallystick.services.fraud.health import FraudServiceStatus
-from tallystick.services.fraud.model_approval import LOG_FILE
+from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader
 from tallystick.services.fraud.models.model_store import load_model
 from tallystick.services.fraud.monitoring.monitor import LIMIT_TITLE, start_monitor
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, encode_state
 from tallystick.services.fraud.replay import replay_scores
-from tallystick.services.fraud.shared_files import LogConflict, SharedFiles, read_file
+from tallystick.services.fraud.shared_files import LogConflict, SharedFiles, read_file, store_files
 from tests.books.ledgers import ALDER, make_test_genesis
+from tests.unit.services.books.installation import Installation
 from tests.unit.services.fraud.bank import HIGH_SCORE, fraud_harness
 from tests.unit.services.fraud.model_approvers import ModelApprovers, bank
 from tests.unit.services.fraud.rule_files import build_rule_file, parse_text
@@ -75,6 +76,28 @@ async def test_rules_and_models_reach_a_host_without_directories(hosts, tmp_path
     assert await second.load_active_version() == await first.load_active_version() == newer_version
     first.files.update_directories()
     assert first.store.load(first.store.read_state().active).version == newer_version
+
+
+async def test_restore_keeps_rules_models_approvals_and_snapshot(url, tmp_path):
+    site, snapshot = Installation(url, tmp_path), bytes(range(256))
+    async with site.running() as books:
+        host = Host(tmp_path / "lost", books.database)
+        version, model = host.activate_rules(), host.register_model("card")
+        host.record_decision("approved", model, "ben")
+        await host.files.refresh()
+        await books.database.write_durably(store_files, {SNAPSHOT_FILE: snapshot})
+        backup = await asyncio.to_thread(site.back_up)
+        await books.database.write_durably(lambda connection: connection.execute(FILES.delete()))
+    shutil.rmtree(tmp_path / "lost")
+    await site.restore(backup)
+    async with site.running() as books:
+        host = Host(tmp_path / "new", books.database)
+        assert await host.load_active_version() == version
+        models, open_file = host.config.models, host.files.open
+        approvals = DecisionLogReader(models, host.config.keys, {}, open_file=open_file)
+        assert approvals.read_state().active == model
+        assert load_model(models, model, open_file).digest.hex() == model
+        assert await books.database.read(read_file, SNAPSHOT_FILE) == snapshot
 
 
 async def test_diverging_or_forged_log_is_reported_and_not_imported(hosts):

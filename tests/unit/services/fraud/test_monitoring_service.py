@@ -1,6 +1,7 @@
 """The fraud service applies only approved rules, and stores each of their alerts exactly once."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 from sqlalchemy import delete, select
@@ -15,6 +16,7 @@ from tallystick.services.books.database.store.fraud_tables import SCORED_RANGES
 from tallystick.services.fraud import service
 from tallystick.services.fraud.config import FraudConfig, MonitoredBank
 from tallystick.services.fraud.feature_settings import FeatureSettings
+from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.monitoring.backtest import Backtest, replay_ledger
 from tallystick.services.fraud.monitoring.monitor import start_monitor
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
@@ -193,3 +195,17 @@ def test_modified_rule_file_keeps_old_rules_and_blocks_start(config):
     assert list(monitor.errors) == [ALDER]
     with pytest.raises(OperationalError, match="was modified after it was proposed"):
         start_monitor(config, make_test_genesis())
+
+
+def test_service_is_not_ready_while_active_rule_file_is_missing(config):
+    monitor = start_monitor(config, make_test_genesis())
+    status = FraudServiceStatus(is_caught_up=True)
+    stream = SimpleNamespace(monitor=monitor, progress=status, scorer=PaymentScorer())
+    version = activate_rules(config, build_rule_file("amount > 1", bank=ALDER))
+    rule_file = open_rule_store(config).path(version)
+    moved_file = rule_file.rename(config.rules / "moved")
+    service._apply_active_rules(stream)
+    assert status.instance_causes == ["monitoring rules are missing or invalid"]
+    moved_file.rename(rule_file)
+    service._apply_active_rules(stream)
+    assert status.instance_causes == []

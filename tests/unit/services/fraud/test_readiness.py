@@ -1,10 +1,22 @@
-"""The fraud service is not ready while it can receive no payment to assess."""
+"""The fraud service is not ready while it can receive no payment, or lacks rules or lists."""
 
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
+from sqlalchemy import update
 
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole
+from tallystick.network.wire.transactions.controls import LimitSet
+from tallystick.services.books.compliance.screening.tables import LISTS
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.http import FraudHttpServer
+from tallystick.services.fraud.key_check import KeyCheck
+from tallystick.wallet.keys.signers import LocalSigner
+from tests.books.ledgers import ALDER
+from tests.books.settlement import SettlementScenario
+from tests.ledger_actions import limit_row
+from tests.sim.crypto import derive_spend_key
+from tests.unit.services.fraud.screening.screening_bank import VARNIK, screening_bank
 
 
 @pytest.mark.parametrize(
@@ -31,3 +43,35 @@ async def test_readyz_requires_one_connected_validator(validators, missing):
                 "total": len(validators),
             },
         }
+
+
+@pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+async def test_missing_or_corrupt_sanctions_list_is_a_cause(database, tmp_path):
+    list_cause = "a sanctions list is missing or cannot be loaded"
+    scenario = SettlementScenario()
+    for level in range(2, 6):
+        scenario.fake_ledger.raise_level(level)
+    attester = scenario.attester
+    role = NewRole("attester", attester.account, 0, ZERO)
+    scenario.seal("role", scenario.make_policy_change(ALDER, roles=(role,)))
+    signer = LocalSigner(derive_spend_key(attester.key).secret)
+    async with screening_bank(database, scenario.fake_ledger, tmp_path) as bank:
+        status = FraudServiceStatus(is_caught_up=True, screening=bank.screener.status)
+
+        async def read_causes():
+            await KeyCheck(bank.books, attester.account, signer, status).check()
+            await bank.screener.reload_lists()
+            return FraudHttpServer(status, None, "").check_readiness()[0]
+
+        assert await read_causes() == [], "no rule requires a list yet"
+        rule = LimitSet("USD", 2, NO_ACCOUNT, (limit_row("screening", 0, wait_ms=100),), ZERO)
+        scenario.seal("rule", scenario.make_policy_change(ALDER, rule))
+        await bank.index_new_blocks()
+        assert await read_causes() == [list_cause]
+        await bank.publish_list(VARNIK)
+        assert await read_causes() == []
+        corrupt_digest = update(LISTS).values(digest=bytes(32))
+        await database.write_durably(lambda connection: connection.execute(corrupt_digest))
+        assert await read_causes() == [list_cause]
+        await bank.publish_list(VARNIK)
+        assert await read_causes() == []
