@@ -99,5 +99,5 @@ def write_alarms(
         f"  prometheus-alertmanager --config.file={output_dir}/alertmanager.yml "
         f"--web.listen-address={alertmanager} --cluster.listen-address=",
         f"  import the files in {output_dir}/dashboards into Grafana",
-        f"See {manual} for how to run them as services and what each alert means",
+        "See docs/operations/monitoring.md for how to run them as services.",
     )

@@ -75,6 +75,7 @@ from tallystick.services.iso.payment.payment_lookup import describe_gap
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.http import describe_connection_error
+from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
 
 CAPABILITIES: Final = (SEND, RECEIVE, SCREEN, APPROVE, RESTORE)
@@ -133,23 +134,27 @@ class BankChecks:
                     service = list_services(self._folder.path, instance).get(name)
                     is_private = service and service.listen and is_loopback(service.listen.host)
                     if service and (is_local(instance) or not is_private):
-                        findings.append(self._check_service(service, f"{name} {instance.name}"))
+                        findings.append(self._check_service(service, instance.name))
                 if name in self._services and not findings:
                     message = "Not checked, because it listens only on loopback."
                     yield (), warning_finding(name, message, "Run this command on an instance.")
             elif name != FRAUD and name in self._services:  # `check_screening` covers that one
-                findings.append(self._check_service(self._services[name], name))
+                findings.append(self._check_service(self._services[name]))
             has_ready = any(finding.severity is Verdict.OK for finding in findings)
             for finding in findings:
                 severity = min(finding.severity, Verdict.WARNING) if has_ready else finding.severity
-                yield capabilities, replace(finding, severity=severity)
+                # The checks of the ledger and the books service fail if no fallback works either.
+                has_fallback = name == NODE and NetworkFile.load(self._books.network).fallbacks
+                yield () if has_fallback else capabilities, replace(finding, severity=severity)
 
-    def _check_service(self, service: BankService, subject: str) -> Finding:
+    def _check_service(self, service: BankService, instance: str = "") -> Finding:
+        subject = f"{service.name} {instance}".rstrip()
         if service.listen is None:
             message = "It has no `listen` address, so other banks cannot reach it."
             return warning_finding(subject, message, self._setup)
         if (problems := service.fetch_problems()) is None:
-            return error_finding(subject, f"No response at {service.listen}.", self._run)
+            remedy = f"{self._run} --instance {instance}" if instance else self._run
+            return error_finding(subject, f"No response at {service.listen}.", remedy)
         if problems:
             doctor = f"tallystick doctor --config {quote(str(service.config))}"
             remedy = doctor if service.name == NODE else "See the service's log."

@@ -1,6 +1,7 @@
 """Tests for bank.toml, the merging of generated settings, and the files that `bank setup` signs."""
 
 import tomllib
+from dataclasses import replace
 from datetime import date
 from types import SimpleNamespace
 
@@ -26,6 +27,7 @@ from tallystick.services.iso.interbank.bank_file import BankFile, sign_bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.wallet.core import approvals, tx_builder
 from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.network_file import NetworkFile
 
 ANNA, CARLA, DEV = (LocalSigner.generate() for _ in range(3))
 TEXT = f"""\
@@ -371,3 +373,15 @@ def test_each_instance_gets_its_own_addresses_and_folder(tmp_path, monkeypatch) 
     (tmp_path / "node/node.toml").unlink()
     monkeypatch.setattr(BankService, "fetch_problems", lambda _: [])
     assert [finding.severity for _, finding in BankChecks(tmp_path).check_services()] == [0] * 5
+
+    monkeypatch.setattr(BankService, "fetch_problems", lambda _: None)
+    checks = BankChecks(tmp_path)
+    remedies = {finding.subject: finding.remedy for _, finding in checks.check_services()}
+    assert remedies["gateway b"] == f"tallystick bank run {tmp_path} --instance b"
+    checks._services["node"] = replace(checks._services["books"], name="node")
+    for fallbacks, stops_payments in (((), True), (("bank-c",), False)):
+        network = SimpleNamespace(fallbacks=fallbacks)
+        monkeypatch.setattr(NetworkFile, "load", lambda _, network=network: network)
+        capabilities, finding = next(checks.check_services())
+        assert (finding.subject, finding.severity.name) == ("node", "ERROR")
+        assert bool(capabilities) == stops_payments
