@@ -17,7 +17,7 @@ from tallystick.cli.bank.settings import to_login
 from tallystick.cli.bank.setup_approval import Step
 from tallystick.cli.bank.setup_context import SetupContext
 from tallystick.cli.compliance.ledger_setup import BLOCKED_TIER, LedgerSetup
-from tallystick.cli.compliance.setup_options import read_opened_accounts
+from tallystick.cli.fraud.support import read_opened_accounts
 from tallystick.network.proofs.governance_records import (
     ACCOUNT_OPENER,
     APPOINTMENT,

@@ -11,13 +11,13 @@ import aiohttp
 import msgspec
 from msgspec import Struct
 
-from tallystick.cli.compliance.setup_options import format_config_option, read_opened_accounts
 from tallystick.cli.doctor.findings import (
     Finding,
     error_finding,
     ok_finding,
     warning_finding,
 )
+from tallystick.cli.fraud.support import format_config_option, read_opened_accounts
 from tallystick.common.address import HostPort, to_local_host
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.errors import OperationalError

@@ -8,7 +8,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.compliance.setup_options import read_opened_accounts, record_opened_account
+from tallystick.cli.compliance.setup_options import record_opened_account
+from tallystick.cli.fraud.support import read_opened_accounts
 from tallystick.common.atomic_files import write_output
 from tallystick.contracts.aml.measures.assessments import MONITORING
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT, REPORT

@@ -2,15 +2,13 @@
 
 import json
 import os
-import re
-import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
 
-from tallystick.cli.fraud.support import DEFAULT_CONFIG
+from tallystick.cli.fraud.support import ACCOUNTS_FILE, read_opened_accounts
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import write_output
 from tallystick.common.key_source import ExternalKey, parse_key_source
@@ -19,8 +17,6 @@ from tallystick.services.fraud.config import FraudConfig, load_config
 
 KEYSTORE: Final = "attester.json"
 PASSWORD_FILE: Final = "attester.password"  # noqa: S105  # a file name
-ACCOUNTS_FILE: Final = "compliance-accounts.json"
-"""Records the accounts that `init` has opened, by their purpose."""
 
 _TEMPLATE: Final = """\
 # The fraud service of {bank_name}. Paths are relative to this file. Restart it after a change.
@@ -81,27 +77,6 @@ def parse_pairs(option: str, values: Iterable[str] | None) -> dict[str, str]:
             raise OperationalError(f"{option}: {name!r} is given twice")
         pairs[name] = value
     return pairs
-
-
-def format_config_option(config: Path) -> str:
-    """Return the option that a suggested command needs to find this fraud.toml."""
-    return "" if config == DEFAULT_CONFIG else f" --config {shlex.quote(str(config))}"
-
-
-def read_opened_accounts(config: Path) -> dict[str, str]:
-    """Return the accounts that `init` has opened for this fraud.toml, in hex by their purpose."""
-    path = config.with_name(ACCOUNTS_FILE)
-    try:
-        accounts = json.loads(path.read_bytes())
-    except FileNotFoundError:
-        return {}
-    except ValueError:
-        accounts = None
-    if not isinstance(accounts, dict) or not all(
-        re.fullmatch("[0-9a-f]{40}", str(account)) for account in accounts.values()
-    ):
-        raise OperationalError(f"{path} is corrupt; restore it from a backup")
-    return accounts
 
 
 def record_opened_account(config: Path, purpose: str, account: str) -> None:

@@ -17,6 +17,7 @@ from tallystick.cli.fraud.support import (
     Config,
     Keystore,
     PasswordFile,
+    format_config_option,
     load_signer,
     query_books,
     share_directories,
@@ -172,7 +173,7 @@ def train(
         f"Training data: {source}.",
         f"Model card: {settings.models / model / 'card.md'}",
         f"A second person must approve it: tallystick fraud approve {model[:12]} --as NAME "
-        "--keystore FILE",
+        f"--keystore FILE{format_config_option(config)}",
     )
     if features is None and version == 1 and not as_json:
         typer.echo("note: this is a version 1 model; --features 2 detects more fraud", err=True)

@@ -10,7 +10,7 @@ import msgspec
 import typer
 
 from tallystick.cli.command_groups import command_group
-from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, query_books
+from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, query_books, read_opened_accounts
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
@@ -164,9 +164,10 @@ def status(
     async def read_status(
         books: Books, bank_id: int, settings: FraudConfig
     ) -> "tuple[BankStatus, list[ListVersion], int, list[str]]":
+        own = set(map(bytes.fromhex, (settings.account, *read_opened_accounts(config).values())))
         async with open_screener(settings, books) as screener:
             unnamed_count = await books.run_query_on_any_schema(
-                lambda snapshot: count_unnamed_accounts(snapshot, screener.vault, bank_id)
+                lambda snapshot: count_unnamed_accounts(snapshot, screener.vault, bank_id, own)
             )
         versions = await books.database.read(list_versions, bank_id, ended=history)
         gaps = await describe_coverage_gaps(books, bank_id)

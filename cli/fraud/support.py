@@ -1,9 +1,12 @@
 """The options and loaders that all fraud commands share."""
 
 import asyncio
+import json
+import re
+import shlex
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated, Final, TypeVar
 
 import typer
 
@@ -36,6 +39,29 @@ PasswordFile = Annotated[
     ),
 ]
 DEFAULT_CONFIG = Path("fraud.toml")
+ACCOUNTS_FILE: Final = "compliance-accounts.json"
+"""Records the accounts that set-up has opened, by their purpose."""
+
+
+def format_config_option(config: Path) -> str:
+    """Return the option that a suggested command needs to find this fraud.toml."""
+    return "" if config == DEFAULT_CONFIG else f" --config {shlex.quote(str(config))}"
+
+
+def read_opened_accounts(config: Path) -> dict[str, str]:
+    """Return the accounts that set-up has opened for this fraud.toml, in hex by their purpose."""
+    path = config.with_name(ACCOUNTS_FILE)
+    try:
+        accounts = json.loads(path.read_bytes())
+    except FileNotFoundError:
+        return {}
+    except ValueError:
+        accounts = None
+    if not isinstance(accounts, dict) or not all(
+        re.fullmatch("[0-9a-f]{40}", str(account)) for account in accounts.values()
+    ):
+        raise OperationalError(f"{path} is corrupt; restore it from a backup")
+    return accounts
 
 
 def query_books(settings: FraudConfig, query: Callable[[Books], Awaitable[T]]) -> T:

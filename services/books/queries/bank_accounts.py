@@ -33,6 +33,18 @@ def _select_settlement_roles(bank_roles: Table) -> Select[*tuple[Any, ...]]:
     )
 
 
+def get_role_holders(snapshot: ReadSnapshot, bank: int) -> dict[str, bytes]:
+    """Return the current holder of each of the bank's roles, by role."""
+    roles = snapshot.tables.controls.bank_roles.c
+    query = (
+        select(roles.role, roles.holder)
+        .where(roles.bank == bank, roles.position <= snapshot.last_position)
+        .order_by(roles.position)
+    )
+    holders = {row.role: row.holder for row in snapshot.connection.execute(query)}
+    return {role: holder for role, holder in holders.items() if holder is not None}
+
+
 def list_pooled_accounts(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
     """Return the bank's root account and settlement account, which pay for many customers."""
     root = derive_root_account(snapshot.genesis, bank)

@@ -11,7 +11,10 @@ from typing import TypeVar
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.books.queries.bank_accounts import (
+    get_role_holders,
+    get_settlement_accounts,
+)
 from tallystick.services.personal_data.payee_directory import find_entries, find_payee_names
 from tallystick.services.personal_data.payee_entry import parse_payee_query
 
@@ -49,11 +52,15 @@ def load_account_names(
     snapshot: ReadSnapshot, viewer: Viewer, accounts: Iterable[bytes]
 ) -> dict[bytes, str]:
     """Return what to call those accounts that are in the viewer's directory, such as customers and
-    reviewers, or that are settlement accounts.
+    reviewers, that hold a role at the viewer's bank, or that are settlement accounts.
     """
     parties = {account: Party(account, None, "") for account in accounts}
     named_parties = attach_payee_names(snapshot, viewer, parties)
     names = {account: party.name for account, party in named_parties.items() if party.name}
+    if viewer.staff_bank is not None:
+        for role, holder in get_role_holders(snapshot, viewer.staff_bank).items():
+            if holder in parties:
+                names.setdefault(holder, role.replace("-", " ").capitalize())
     settlement_accounts = parties.keys() & get_settlement_accounts(snapshot).values()
     return names | dict.fromkeys(settlement_accounts, "Settlement account")
 

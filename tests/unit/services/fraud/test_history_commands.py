@@ -34,6 +34,7 @@ def test_model_trained_on_history_detects_later_fraud(service_dir: Path) -> None
         service_dir, "train", *file, *size_args, "--before", "2027-01-21", by="anna"
     )
     assert "2880 payments from a history file, 144 of them labelled as fraud." in training.output
+    assert f"--keystore FILE --config {service_dir / 'fraud.toml'}" in training.output
     (metadata_path,) = (service_dir / "models").glob("*/about.json")
     assert json.loads(metadata_path.read_text())["features"] == 2
     evaluate_args = ("--since", "21.01.2027", "--alerts", "5", "--json")

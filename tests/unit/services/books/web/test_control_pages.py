@@ -75,6 +75,14 @@ def test_only_bank_and_supervisor_see_controls(bank):
         assert text not in other_bank.open(path).text, path
 
 
+def test_role_holder_is_named_by_its_role_only_for_its_bank(bank):
+    label = f"Attester {bank.scenario.attester.account.hex()}"
+    staff = PageClient(bank.harness).sign_in(bank.harness.bank(bank.scenario.alice))
+    assert label in staff.open("/accounts").text
+    other_bank = PageClient(bank.harness).sign_in(bank.harness.bank(bank.scenario.shop))
+    assert "Attester" not in other_bank.open("/accounts").text
+
+
 def test_bank_role_changes_are_listed_for_their_bank(bank):
     def list_role_changes(holder):
         reply = bank.harness.get("/v1/bank-roles/changes", bank.harness.bank(holder))

@@ -24,7 +24,7 @@ LIST = HEADER + "NK-V,Person,Oskel Varnik,,2026-03-01\n" + "".join(ROWS)
 def screening(tmp_path, monkeypatch):
     """Return a function that runs a command, and returns its exit code and output."""
     ledger = FakeLedger()
-    ledger.open(ALDER)
+    (tmp_path / "opened.json").write_text(json.dumps({"blocked": ledger.open(ALDER).account.hex()}))
     (tmp_path / "genesis.json").write_bytes(genesis_to_json(ledger.genesis))
     node = {"name": "node-0", "url": "https://127.0.0.1:1", "tls_key_hash": "00" * 32}
     network = {"name": "town", "genesis": "genesis.json", "endpoints": [node]}
@@ -78,6 +78,11 @@ def test_only_complete_and_current_list_is_imported(screening):
     assert status["unprotected"][0].startswith("Nothing stops a payment with a hit in")
     assert (screening("remove", "eu")[0], screening("remove", "eu")[0]) == (0, 1)
     assert "No list is in force" in screening("status")[1]
+
+
+def test_status_does_not_count_accounts_that_setup_opened(screening, tmp_path):
+    (tmp_path / "opened.json").rename(tmp_path / "compliance-accounts.json")
+    assert json.loads(screening("status", "--json")[1])["unnamed_accounts"] == 0
 
 
 def test_old_list_warns_on_import_and_in_status(screening):
