@@ -49,7 +49,10 @@ def ignore_interrupts() -> None:
 
 @contextmanager
 def treat_termination_as_interrupt() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP as Ctrl-C within the context.
+    """Treat the first SIGTERM or SIGHUP within the context as Ctrl-C, and ignore later ones.
+
+    `timeout` sends its signal twice, and a second interrupt can make asyncio lose a task's wake-up
+    and wait for that task forever.
 
     Signals that are already ignored stay ignored, as `nohup` and background jobs require.
     """
@@ -59,8 +62,16 @@ def treat_termination_as_interrupt() -> Iterator[None]:
     handled_signals = [
         signum for signum in TERMINATION_SIGNALS if signal.getsignal(signum) is signal.SIG_DFL
     ]
+    is_interrupted = False
+
+    def interrupt_once(_signum: int, _frame: FrameType | None) -> None:
+        nonlocal is_interrupted
+        if not is_interrupted:
+            is_interrupted = True
+            _raise_sigint()
+
     for signum in handled_signals:
-        signal.signal(signum, _raise_sigint)
+        signal.signal(signum, interrupt_once)
     try:
         is_sigint_ignored = signal.getsignal(signal.SIGINT) is signal.SIG_IGN
         with _block_sigint() if is_sigint_ignored else nullcontext():
@@ -71,7 +82,7 @@ def treat_termination_as_interrupt() -> Iterator[None]:
             signal.signal(signum, handler)
 
 
-def _raise_sigint(_signum: int, _frame: FrameType | None) -> None:
+def _raise_sigint() -> None:
     """Raise SIGINT, the only signal on which asyncio cancels its tasks cleanly."""
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
     signal.raise_signal(signal.SIGINT)

@@ -233,6 +233,26 @@ def test_ctrl_c_after_outcome_keeps_exit_code(wallet_cli):
     assert process.returncode == 0
 
 
+def test_repeated_sigterm_does_not_interrupt_the_cleanup() -> None:
+    program = """
+import asyncio, signal
+from tallystick.cli.wallet_support.interrupts import treat_termination_as_interrupt
+async def command():
+    try:
+        signal.raise_signal(signal.SIGTERM)
+        await asyncio.sleep(60)
+    except asyncio.CancelledError:
+        signal.raise_signal(signal.SIGTERM)
+        print("cleaned up")
+with treat_termination_as_interrupt():
+    asyncio.run(command())
+"""
+    result = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=False
+    )
+    assert result.stdout == "cleaned up\n", result.stderr
+
+
 def test_background_job_ignores_sigint_but_handles_sigterm() -> None:
     program = """
 import os, signal
