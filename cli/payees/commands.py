@@ -146,7 +146,7 @@ def add(
         message = "; ".join(f"{conflict.field}: {conflict.sentence}" for conflict in result.wrong)
         raise BadFile(
             message,
-            hint="Nothing was changed. Use --replace to replace a conflicting entry, or "
+            hint="Nothing was changed. If an existing entry conflicts, use --replace, or "
             "--additional for a payee's further account.",
         )
     _show_added_payees(result, json)
