@@ -159,7 +159,7 @@ def _format_report(report: ReplayReport, seconds: float) -> Iterator[str]:
         folder = report.snapshots_written[0].parent
         yield f"snapshots written to {folder}: {len(report.snapshots_written):,}"
     elif len(segments) == 1 and not problems:
-        yield "no snapshot splits these blocks: add --write-snapshots DIR to parallelize later runs"
+        yield "no snapshot splits these blocks; --write-snapshots adds one per --snapshot-interval"
     yield f"problems: {len(problems):,}" if problems else "sound"
     yield from (f"  {problem}" for problem in problems[:FINDINGS_SHOWN_MAX])
     if len(problems) > FINDINGS_SHOWN_MAX:

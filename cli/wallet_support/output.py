@@ -332,7 +332,8 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None
         2 + max(len(escape_controls(row[index])) for row in (columns, *rows))
         for index in range(len(columns) - 1)
     )
-    if max(width.minimum, unwrapped_width) <= console.width:
+    readable_width = min(width.maximum, unwrapped_width + len(columns[-1]))
+    if max(width.minimum, readable_width) <= console.width:
         console.print(table)
     elif not console.is_terminal:  # a file or pipe has no width limit
         Console(width=width.maximum).print(table)

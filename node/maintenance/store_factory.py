@@ -31,7 +31,7 @@ def open_ledger(folder: Path, keys: Keys, lock: FolderLock) -> NodeStore:
     if has_keyring(folder) and not keys:
         raise OperationalError(
             f"the data in {folder} is encrypted: use --config to specify the node "
-            "configuration whose [storage] section has the key"
+            "configuration whose [storage] section has the key, or --key if the command has it"
         )
     if keys and not has_keyring(folder):
         raise OperationalError(
