@@ -20,7 +20,11 @@ from tallystick.cli.compliance import setup_options
 from tallystick.cli.compliance.checks import count_unnamed_customers
 from tallystick.cli.compliance.ledger_setup import LedgerSetup
 from tallystick.cli.compliance.setup_options import KEYSTORE, PASSWORD_FILE, SetupOptions
-from tallystick.cli.fraud.support import share_directories
+from tallystick.cli.fraud.support import (
+    format_config_option,
+    read_opened_accounts,
+    share_directories,
+)
 from tallystick.cli.wallet_support.wallet_factory import read_secret
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
@@ -75,7 +79,7 @@ class BankSetup:
     def run(self) -> list[str]:
         """Make the missing changes, and return the commands that remain to be run."""
         config = share_directories(asyncio.run(self._set_up_screening()))
-        option = setup_options.format_config_option(self._options.config)
+        option = format_config_option(self._options.config)
         signing = f"--as OFFICER --keystore FILE{option}"
         commands = [f"tallystick fraud run{option}"]
         if version := self._propose_starter_rules(config):
@@ -145,7 +149,7 @@ class BankSetup:
                 f"{self._bank_name} already has the attester {attester.hex()}; pass its service's "
                 "fraud.toml with --config, or vacate the role first"
             )
-        for own_account in (account, *setup_options.read_opened_accounts(config_path).values()):
+        for own_account in (account, *read_opened_accounts(config_path).values()):
             if own_account and not await _belongs_to_bank(wallet, own_account, self._bank):
                 raise OperationalError(
                     f"the files in {config_path.parent.resolve()} belong to another bank; pass a "
