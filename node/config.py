@@ -44,9 +44,7 @@ class PeerConfig:
     tls_key_hash: str
     """SHA-256 of the peer's TLS SubjectPublicKeyInfo, as 64 hex digits."""
     certificate: Path
-    """The peer's certificate file, the only one that TLS trusts for it. Only its public key
-    matters.
-    """
+    """The peer's pinned TLS certificate file. Only the certificate's public key matters."""
     host: str = ""
     """The peer's host. Empty for a peer that only connects to this node, such as an observer."""
     port: int = 0
@@ -66,7 +64,8 @@ class StorageConfig:
     encryption.
     """
     new_key: str = ""
-    """The key that `tallystick node rekey` rotates to. After the rotation, it can replace `key`."""
+    """The key that `tallystick node rekey` rotates to. After the rotation, you can move this value
+    to `key`."""
     archive: Path | None = None
     """Folder to which the running node moves old blocks, encrypted with the same key. None disables
     pruning.
@@ -80,9 +79,10 @@ class StorageConfig:
     encrypted with the same key. Observers only. None disables snapshots.
     """
     snapshot_interval_s: int = 86_400
-    """Block time between snapshots."""
+    """Interval between snapshots, measured in block time."""
     snapshots_mb_max: int = 50_000
-    """Disk space for snapshots. Above it, they are thinned evenly. A draft needs extra space."""
+    """Disk space for snapshots. Above this limit, the node deletes some and keeps the rest evenly
+    spaced. Allow extra space for the snapshot that is being written."""
 
     @property
     def sources(self) -> tuple[str, ...]:
@@ -125,7 +125,7 @@ class NodeConfig:
     vote_key: KeySource | None = None
     """The Ed25519 vote key: a file (mode 0600) or a `pkcs11:` URI. Validators only."""
     vote_key_timeout_ms: int = 250
-    """How long the node waits for a vote key in a token to sign before it exits."""
+    """Timeout for signing with a vote key in a PKCS#11 token. The node exits on a timeout."""
     checkpoint_key: Path | None = None
     """The BLS12-381 checkpoint key file (mode 0600). Validators only, and only if genesis lists
     checkpoint keys.
@@ -133,8 +133,8 @@ class NodeConfig:
     guard: Path | None = None
     """The double-sign guard file, stored next to the vote key. Validators only."""
     joining: bool = False
-    """True if genesis lists this id neither as a validator nor as a spare. The node follows blocks
-    until an epoch adds it.
+    """True if genesis lists this id neither as a validator nor as a spare. The node follows the
+    ledger until it is added to the validator set.
     """
     storage: StorageConfig = StorageConfig()
     """Encryption and archive settings. Without a key the data is unencrypted, which is suitable
@@ -156,9 +156,7 @@ class NodeConfig:
     """
 
     jwks: Path | None = None
-    """JWKS file with the identity provider's public keys, or None to accept no tokens from such a
-    file.
-    """
+    """JWKS file with the identity provider's public keys, used to verify access tokens."""
     issuers: Path | None = None
     """Optional TOML list of identity providers to fetch keys from, with the permissions that each
     may grant.
@@ -176,14 +174,14 @@ class NodeConfig:
     participant_transactions_per_s: int = 20_000
     """Transactions per second across all principals of one participant."""
     bank_requests_per_s: int = 0
-    """Requests per second across all principals and routes of one bank. 0 leaves only the
-    per-principal limit.
+    """Requests per second across all principals and routes of one bank. If 0, only the
+    per-principal limit applies.
     """
     route_requests_per_s: str = ""
     """Per-bank request limits for individual routes, such as `submit=500, receipt=50`."""
     limits_store: str = ""
-    """`redis://…` or `rediss://…` URL through which several nodes share these rate limits. Empty
-    means that each counts locally.
+    """`redis://…` or `rediss://…` URL through which several nodes share these rate limits. If
+    empty, each node counts requests separately.
     """
     score_service: str = ""
     """`http://HOST:PORT` of a fraud service that does not connect to this node by itself. The node
@@ -209,7 +207,7 @@ class NodeConfig:
     block intervals.
     """
     observer_lag_alarm_ms: int = 30_000
-    """Age of the latest block above which an observer logs a warning."""
+    """An observer logs a warning if its latest block is older than this."""
     log_level: LogLevel = "info"
     """Minimum level to log. `info` logs a few lines per connection and view, and one per submission
     request.
@@ -226,20 +224,21 @@ class NodeConfig:
     reject it. 0 applies `if_missing` immediately.
     """
     advertised_host: str = ""
-    """The address at which others reach this validator, which it sends them in a signed descriptor.
-    Behind NAT, it differs from `peer_host`. Empty sends no descriptor.
+    """This validator's public address, which it advertises in a signed descriptor. Behind NAT, the
+    address differs from `peer_host`. If empty, the node sends no descriptor.
     """
     advertised_peer_port: int = 0
-    """The port at which others reach `peer_port`, if it is translated."""
+    """The public port for peers, if NAT makes it differ from `peer_port`."""
     advertised_api_port: int = 0
-    """The port at which others reach `api_port`, if it is translated."""
+    """The public port for API clients, if NAT makes it differ from `api_port`."""
     peer_certificate: Path | None = None
     """The certificate that this node presents to its peers, if `tls_certificate` has been renewed.
-    Peers trust exactly this one, and ignore its dates.
+    Peers pin this certificate and ignore its validity period.
     """
     same_block_attestations: bool = False
-    """If True, a screened payment may share a block with its attestation under PBFT, as it always
-    may under Raft. This saves a block, but a malicious validator can then have it held or declined.
+    """If True, a screened payment and its attestation may share a block under PBFT (Raft always
+    allows this). This saves a block, but lets a malicious validator get the payment held or
+    declined.
     """
 
     def validate(self, files: bool = True) -> list[str]:

@@ -52,11 +52,11 @@ class AssetSettings:
     code: str
     """The asset's code, such as USD."""
     per_payment: str
-    """The largest payment that the gateway signs alone. A larger one also needs an approver."""
+    """The largest payment that the gateway can sign without an approver."""
     per_day: str
-    """The largest total that the gateway signs alone in 24 hours."""
+    """The largest total that the gateway can sign in 24 hours without an approver."""
     two_reviewers_above: str = ""
-    """Releasing a held payment above this amount needs two reviewers. If empty, `per_payment`."""
+    """Two reviewers must release a held payment above this amount. Defaults to `per_payment`."""
     reporting_threshold: str = "10000"
     """The legal reporting threshold, to which the starter monitoring rules are scaled."""
 
@@ -68,8 +68,8 @@ class ScreeningSettings:
     embargoes: tuple[str, ...] = ()
     """The embargoed countries, as ISO 3166 codes."""
     if_missing: Literal["hold", "reject", "report"] = "hold"
-    """What happens to a payment that cannot be screened. With `report`, it settles even if a party
-    is listed.
+    """What happens to a payment that cannot be screened. With `report`, the payment settles even if
+    a party is on a sanctions list.
     """
     dual_clearing: bool = True
     """Whether clearing a sanctions hit needs two reviewers."""
@@ -84,7 +84,7 @@ class InstanceSettings:
     host: str
     """The address of the instance's machine, without a port."""
     port_offset: int = 0
-    """A number that is added to each service's port, for several instances on one address."""
+    """An offset added to each service's port, so that several instances can share an address."""
     node: bool = False
     """Whether this instance also runs your node. A validator must never run twice."""
 
@@ -103,9 +103,11 @@ class BankSettings:
     gateway: str
     """The HOST:PORT at which other banks and your payment hub reach the gateway."""
     name: str = ""
-    """The name that other banks and ISO 20022 responses show. If empty, the name on the ledger."""
+    """The name that other banks and ISO 20022 responses show. Defaults to the name on the
+    ledger."""
     exchange: Path = Path("exchange")
-    """The folder to which your public bank file is written, and from which the others are read."""
+    """The folder to which set-up writes your public bank file, and from which it reads the other
+    banks' files."""
     banks: tuple[str, ...] = ()
     """The banks that you exchange payments with, by their names on the ledger. Set-up waits for
     their files. If empty, every member's file in `exchange` is used.
@@ -115,8 +117,8 @@ class BankSettings:
     share a SQLite file.
     """
     hsm: str = ""
-    """A `pkcs11:` URI with a `pin-source` and without an `object`. The keys of the services and
-    the delegated roles are generated in that token. If empty, they are files.
+    """A `pkcs11:` URI with a `pin-source` and without an `object`. The keys of the services and the
+    delegated roles are generated in that token. If empty, the keys are stored in files.
     """
     gateway_listen: str = ""
     """The HOST:PORT on which the gateway listens, if that differs from `gateway`."""
@@ -125,7 +127,7 @@ class BankSettings:
     webhooks: tuple[str, ...] = ()
     """The hosts to which the books service may send webhooks, each `HOST` or `HOST:PORT`."""
     approvers: dict[str, str] = field(default_factory=dict)
-    """The staff who approve payments above the gateway's limits, and changes of those limits. Maps
+    """The staff who approve payments above the gateway's limits, and changes to those limits. Maps
     1 to 8 names to the public keys that `tallystick keys new` prints.
     """
     reviewers: dict[str, str] = field(default_factory=dict)
@@ -139,21 +141,21 @@ class BankSettings:
     asset: tuple[AssetSettings, ...] = ()
     """An asset that the gateway pays in. At least one is required."""
     customer_limit: tuple[CustomerLimit, ...] = ()
-    """What a customer of your payment hub may send. Your gateway enforces it, and the ledger does
-    not.
+    """Sending limits for your payment hub's customers, enforced by your gateway and not the ledger.
     """
     screening: ScreeningSettings = ScreeningSettings()
     """How sanctions screening is enforced."""
     deliver_to: Literal["", "folder", "https"] = ""
-    """How your payment hub receives messages. If empty, `https` with instances, else `folder`."""
+    """How your payment hub receives messages. Defaults to `https` if the file has `[[instance]]`
+    tables, and to `folder` otherwise."""
     instance: tuple[InstanceSettings, ...] = ()
-    """A copy of the services. Several share a PostgreSQL `database`, and `gateway` is then the
-    address of their load balancer.
+    """One instance of the bank's services. Multiple instances share a PostgreSQL `database`. Set
+    `gateway` to the address of their load balancer.
     """
     group_entries_from: date | None = None
     """The first day on which your gateway writes one camt.054 per account and block."""
     group_entries_until: date | None = None
-    """The last such day. Set it to return to one camt.054 per entry."""
+    """The last day on which entries are grouped. Set it to return to one camt.054 per entry."""
 
 
 _AMOUNTS: Final = tuple(setting.name for setting in fields(AssetSettings) if setting.name != "code")

@@ -46,8 +46,8 @@ ROUTES: Final = RouteTable(media_types=(_CONTENT_TYPE,))
 
 @ROUTES.add("base_state", "GET /v1/base-state", ALL_READERS, refusals=_REFUSALS)
 async def get_base_state(request: web.Request) -> web.StreamResponse:
-    """Stream every account and state record after a recent block, as frames of msgpack
-    `[key, value, blinding salt]` rows. The books service checks them against the state root.
+    """Stream every account and state record after a recent block, as frames of msgpack `[key,
+    value, blinding salt]` rows. The books service verifies the rows against the state root.
     """
     if request.method == hdrs.METH_HEAD:
         return web.Response(content_type=_CONTENT_TYPE)

@@ -66,8 +66,8 @@ async def get_blocks(request: web.Request) -> web.Response:
     refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND),
 )
 async def get_incoming_findings(request: web.Request) -> web.Response:
-    """Get the findings on incoming payments of one block and of earlier blocks, newest first, in
-    storage format. The record `incoming-findings` names the latest such block.
+    """Get the AML findings on incoming payments up to a given block, newest first, in storage
+    format. The state record `incoming-findings` identifies the latest block with findings.
     """
     height = parse_height("height", request.query.get("height", ""))
     after = parse_height("after", request.query.get("after", "0"))

@@ -154,12 +154,12 @@ async def get_block_hashes(request: web.Request) -> web.Response:
     "GET /v1/epochs",
     ANYBODY_KNOWN | {Scope.READ_ACCOUNTS},  # every client that verifies proofs needs them
     response=schemas.EpochsResponse,
-    query={"from": "The epoch that the first change opens. The default is 1."},
+    query={"from": "Start with the change that begins this epoch. The default is 1."},
     refusals=(RejectReason.BAD_REQUEST,),
 )
 async def get_epoch_steps(request: web.Request) -> web.Response:
     """Get up to 64 consecutive validator set changes, each certified by the validators that it
-    replaces. A node keeps all of them, even if it prunes blocks.
+    replaces. A node keeps all these changes, even if it prunes blocks.
     """
     first_epoch = parse_height("from", request.query.get("from", "1"))
     if first_epoch == 0:

@@ -58,8 +58,8 @@ ROUTES: Final = RouteTable(query=READ, refusals=OWN_LOOKUP)
 @ROUTES.add("limits", "GET /v1/accounts/{account}/limits", ACCOUNT_READERS)
 @with_quorum_read
 async def get_limits(request: web.Request) -> schemas.LimitsResponse:
-    """Get the limit rows that apply to an account, their usage, and its reserved funds and
-    restrictions. A token bound to accounts gets only visible rows and reserved funds.
+    """Get an account's limits and their usage, its reserved funds and its restrictions. A token
+    restricted to specific accounts gets only the visible limits and the reserved funds.
     """
     reader, account_id, account = _load_requested_account(request)
     principal = request[PRINCIPAL]
@@ -98,8 +98,8 @@ async def get_limits(request: web.Request) -> schemas.LimitsResponse:
 @ROUTES.add("controls", "GET /v1/accounts/{account}/controls", READERS, is_signed_read=True)
 @with_quorum_read
 async def get_controls(request: web.Request) -> web.Response:
-    """Get the controls records of an account and its customer, with proofs. Only the account's bank
-    and supervisors may read them.
+    """Get the compliance control records of an account and its customer, with proofs. Only the
+    account's bank and supervisors may read them.
     """
     signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)

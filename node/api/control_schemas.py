@@ -14,7 +14,7 @@ class _Model(BaseModel):
 
 
 class LimitUsage(_Model):
-    """A limit row that applies to the account. Quantities are in `unit`."""
+    """A limit that applies to the account. Quantities are expressed in `unit`."""
 
     asset: str
     source: Literal["network", "bank", "account"]
@@ -27,25 +27,26 @@ class LimitUsage(_Model):
     threshold: int
     action: Action
     if_missing: Action
-    """The action if the measure needs an attestation and there is none."""
+    """The action to take if a required attestation is missing."""
     wait_ms: int
     visible: bool
     used: int | None
     """The total or balance so far. Null for a measure that a service attests to."""
     headroom: int | None
     counted_since_ms: int | None
-    """When the row's counter started. Null if it has none, and in responses to customers."""
+    """When the limit's counter started. Null if there is no counter or the caller is a customer."""
 
 
 class ReservedFunds(_Model):
-    """The funds of the account's pending payments in one asset, which its balance excludes."""
+    """The funds reserved for pending payments in one asset. The account's balance excludes them."""
 
     asset: str
     amount_minor: int
 
 
 class DeferredAmount(_Model):
-    """What the account reserved or queued in one hour. It counts towards the 24-hour limit."""
+    """The amount reserved or queued in one hour, which counts towards the account's 24-hour
+    limit."""
 
     asset: str
     hour: int
@@ -71,7 +72,7 @@ class RestrictionInForce(_Model):
 
 
 class IncomingPaymentFinding(_Model):
-    """A limit row of the account that reported or rejected an incoming payment."""
+    """A record of an incoming payment that was reported or rejected under the account's limits."""
 
     height: int
     payment: Hex
@@ -85,7 +86,7 @@ class IncomingPaymentFinding(_Model):
 
 
 class ConfidentialControls(_Model):
-    """The controls that only the account's bank and supervisors may know."""
+    """The controls that are visible only to the account's bank and supervisors."""
 
     customer: Hex | None
     customer_accounts: list[Hex]
@@ -96,15 +97,16 @@ class ConfidentialControls(_Model):
 
 
 class LimitsResponse(_Model):
-    """An account's limit rows as of the last certified block. The response has no proof."""
+    """An account's limits as of the last certified block. The response has no proof."""
 
     account: Hex
     height: int
     time_ms: int
     limits: list[LimitUsage]
-    """Every row that applies. A token bound to accounts gets only the visible ones."""
+    """All applicable limits. A token restricted to specific accounts gets only the visible
+    limits."""
     reserved: list[ReservedFunds]
     deferred: list[DeferredAmount]
     """The part of the 24-hour total that the account's record omits."""
     confidential: ConfidentialControls | None
-    """Always null for a token bound to accounts."""
+    """Always null if the token is restricted to specific accounts."""

@@ -273,8 +273,9 @@ async def _attach_receipts(
 )
 @with_quorum_read
 async def get_absence_proof(request: web.Request) -> web.Response:
-    """Get a proof that a transaction was never ordered and never can be. The proof is available
-    once the time period (expiry window) that contains the transaction's deadline has closed.
+    """Get a proof that a transaction was never included in a block and never can be. The proof is
+    available once the time period (expiry window) that contains the transaction's deadline has
+    closed.
 
     The client adds the transaction itself to complete the proof.
     """

@@ -34,8 +34,8 @@ ROUTES: Final = RouteTable(
 
 @ROUTES.add("root_keys", "GET /v1/banks/{bank}/keys", ANYBODY_KNOWN)
 async def get_root_keys(request: web.Request) -> schemas.RootKeysResponse:
-    """Get the current keys and signing threshold of a bank's root account and of its credential
-    signer, and its settlement account. The response has no proof.
+    """Get a bank's settlement account, and the current keys and signing thresholds of its root
+    account and credential signer. The response has no proof.
 
     This never responds with 404, because wallets take that to mean an older node without this
     route.

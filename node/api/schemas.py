@@ -40,8 +40,8 @@ class TransactionsRequest(_Model):
         list[Annotated[str, StringConstraints(max_length=bounds.PAYEE_CREDENTIAL_LENGTH_MAX)]],
         Field(max_length=bounds.REQUEST_TRANSACTIONS_MAX),
     ] = []
-    """For each transaction in turn, its payee's credential as text, or an empty string. The node
-    passes it to the service that screens the payment, and never stores it.
+    """One payee credential as text (or an empty string) per transaction, in the same order. The
+    node passes each credential to the screening service and never stores it.
     """
 
 
@@ -122,7 +122,7 @@ class IdsResponse(_Model):
     """The requested ids that the account has already used."""
 
     used: list[Hex]
-    """The ids of ordered transactions, regardless of their outcome."""
+    """The ids of transactions that were included in a block, regardless of their outcome."""
     complete: bool
     """False if this node lacks old blocks, in which the remaining ids may have been used."""
     transactions: list[Hex] = []
@@ -143,8 +143,8 @@ class TransactionResponse(_Model):
     account: Hex
     id: Hex
     state: Literal["received", "waiting", "final"]
-    """received: this node has the transaction, but it is not ordered yet. waiting: it is ordered,
-    and is queued for funds or held for review.
+    """received: this node has the transaction, but it is not in a block yet. waiting: it is in a
+    block, and is queued for funds or held for review.
     """
     digest: Hex | None = None
     body_id: Hex | None = None
@@ -317,7 +317,8 @@ class EpochsResponse(_Model):
     """Consecutive validator set changes, in order."""
 
     epoch: int
-    """The node's current epoch. If the last change opens an earlier one, request the next page."""
+    """The node's current epoch. If the last change starts an earlier epoch, request the next
+    page."""
     epochs: list[dict[str, Any]]
     """The changes, in the same format as in a receipt."""
 
@@ -421,7 +422,7 @@ class WhyStalledResponse(_Model):
     needed: int
     """The number of validators in `awaited` that must respond."""
     since_ms: int
-    """The time since which a final block has been due. A future time means that none is due yet."""
+    """The time at which the next final block became due. A future time means it is not due yet."""
     waited_ms: int
     engine: str
     epoch: int

@@ -100,7 +100,7 @@ _encode = msgspec.msgpack.Encoder().encode
             '"each" (default): include `holders` and `siblings` in every accepted result. "once": '
             "list each batch once, under `batches`."
         ),
-        "bulk": "If present, a single transaction is logged like a bulk request: without its outcome.",
+        "bulk": "If present, the node logs a single transaction as a bulk request, without its outcome.",
     },
     media_types=("application/json", "application/msgpack"),
     refusals=(

@@ -24,8 +24,8 @@ class _Model(BaseModel):
 
 
 class NodeSigningKeys(_Model):
-    """Public keys whose private keys a node has opened. `checkpoint_key` is empty in a network
-    without checkpoints.
+    """The public keys of the signing keys that a node has loaded. `checkpoint_key` is empty in a
+    network without checkpoints.
     """
 
     vote_key: Hex
@@ -33,7 +33,7 @@ class NodeSigningKeys(_Model):
 
 
 class NodeReport(_Model):
-    """What a node reports about itself. `keys` includes those that a rotation has staged."""
+    """What a node reports about itself. `keys` includes keys that are staged for a rotation."""
 
     epoch: int
     height: int
@@ -44,8 +44,8 @@ class NodeReport(_Model):
 
 
 class SurveyedNode(_Model):
-    """The responding node, a peer, or a peer of a peer. `report` is null if it is downloading a
-    snapshot or being repaired (`maintenance`), or did not send one (`no_report`).
+    """The responding node, a peer, or a peer of a peer. `report` is null if the node is downloading
+    a snapshot or being repaired (`maintenance`), or sent no report (`no_report`).
     """
 
     id: int

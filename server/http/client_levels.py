@@ -27,15 +27,15 @@ _ACCEPT_PARAMETER: Final = re.compile(rf";\s*{LEVEL_HEADER}=(\w+)", re.IGNORECAS
 
 
 class OutdatedClient(BaseModel):
-    """A client that stated an older protocol level than the server's newest, or none."""
+    """A client that declared no protocol level, or a level older than the server's newest."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     subject: str
-    """Its name in the server's log: `token:` and its token's subject, or `key:` and a name."""
+    """The client's name in the server's log: `token:SUBJECT` or `key:NAME`."""
     participant: int | None
     level: int | None
-    """The level that it stated, or null if it stated none."""
+    """The protocol level that the client declared, or null if it declared none."""
     last_seen_ms: int
 
 
@@ -45,7 +45,7 @@ class OutdatedClientsResponse(BaseModel):
     model_config = ConfigDict(extra="forbid", frozen=True)
 
     level_newest: int
-    """The newest level that the server knows. Clients that state it are not listed."""
+    """The newest protocol level that the server supports. Clients at this level are not listed."""
     since_ms: int
     """The start of the period: seven days ago, or when the server started if that is later."""
     complete: bool
@@ -62,7 +62,7 @@ def build_clients_route(handler: Handler) -> Route:
         "clients",
         frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE}),
         f"List the recent clients whose `{LEVEL_HEADER}` header was missing or named an older "
-        "protocol level. A bank's token lists only that bank's clients, unless it is the governor's.",
+        "protocol level. Every bank except the governor sees only its own clients.",
         OutdatedClientsResponse,
         refusals=(RejectReason.NOT_READY,),
     )

@@ -75,8 +75,8 @@ class BooksConfig:
     route_requests_per_s: str = ""
     """Per-bank rate limits for individual routes, such as `statement=5, history=100`."""
     limits_store: str = ""
-    """Redis URL through which several servers share rate limits. If empty, each counts
-    separately.
+    """Redis URL through which several servers share rate limits. If empty, each server counts
+    requests separately.
     """
     jwks: Path | None = None
     """The identity provider's public keys. The service accepts the same tokens as a node."""
@@ -84,12 +84,12 @@ class BooksConfig:
     """Identity providers whose keys are fetched, as for a node. Users can also sign in through
     them.
 
-    Either this or `jwks` is required.
+    Set `issuers` or `jwks`.
     """
     principals: Path | None = None
     """Clients that authenticate with a TLS certificate, as for a node."""
     follow: tuple[str, ...] = ()
-    """Names of the nodes to read blocks from, in order of preference. If empty, all in
+    """Names of the nodes to read blocks from, in order of preference. Defaults to all nodes in
     network.json.
     """
     api_host: str = "127.0.0.1"
@@ -115,7 +115,7 @@ class BooksConfig:
     """
     owner_bank: int = 0
     """The number of the bank that runs this instance for itself. Other banks' users then cannot
-    store payees, references or anything else here. 0 if banks share the instance.
+    store payees, references or anything else here. Use 0 if several banks share the instance.
     """
     migrate_at_start: bool = True
     """Whether the services migrate the database when they start. If false, they refuse to start

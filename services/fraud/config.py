@@ -38,7 +38,7 @@ class MonitoredBank:
     officers: dict[str, str]
     """The staff who may propose and activate this bank's rules. Maps each name to a public key."""
     trusted_until: str = ""
-    """Like the top-level setting, for this bank's log, as printed by `fraud rules status`."""
+    """Like the top-level `trusted_until`, but for this bank's log. See `fraud rules status`."""
 
     @property
     def keys(self) -> dict[str, bytes]:
@@ -56,7 +56,7 @@ class FraudConfig:
     """Path to books.toml, which identifies the books database and its network."""
     account: str = ""
     """The account that has your bank's `attester` role, or the network's `score` or `screening`
-    role, as 40 hex digits. If empty, payments are assessed only after they are ordered.
+    role, as 40 hex digits. If empty, payments are assessed only after inclusion in a block.
     """
     keystore: KeySource | None = None
     """The key of `account`: a keystore's path, a `pkcs11:` URI or a `command:`."""
@@ -78,7 +78,7 @@ class FraudConfig:
     """Minimum level to log."""
     trusted_until: str = ""
     """The `last decision` hash that `fraud models` printed before a person left or changed their
-    key. Decisions up to that one remain valid.
+    key. Decisions up to that hash remain valid.
     """
     people: dict[str, str] = field(default_factory=dict)
     """The staff who may train and approve models. Maps each name to a public key, as printed by
@@ -101,17 +101,17 @@ class FraudConfig:
     only nodes that have `score_service` reach the service.
     """
     network: Path | None = None
-    """Path of network.json, which lists the validators. Defaults to the one in books.toml."""
+    """Path of network.json, which lists the validators. Defaults to the path in books.toml."""
     token: Path | None = None
     """File with the access token for the validators. A bank's attester needs `read:own`, and
-    `submit` to pause payments and freeze customers. A service of the network needs `read:all`.
+    `submit` to pause payments and freeze customers. A network-wide service needs `read:all`.
     Defaults to the token in books.toml.
     """
     require_payer_name: bool = False
-    """Whether a payment has no screening result if its payer is not in the payee directory."""
+    """If true, a payment gets no screening result unless its payer is in the payee directory."""
     require_payee_name: bool = False
-    """Whether a payment has no screening result if a payee has no name in the directory, a message
-    or a credential.
+    """If true, a payment gets no screening result unless every payee is named in the directory, a
+    message or a credential.
     """
 
     @property

@@ -171,9 +171,9 @@ def _grant_implied_scope(
     refusals=(RejectReason.BAD_REQUEST, RejectReason.OVERSIZED, RejectReason.NOT_READY),
 )
 async def _submit_messages(request: web.Request) -> web.Response:
-    """Submit ISO 20022 messages. The gateway waits a few seconds and then responds with the status
-    that it knows. Resending the same request body returns the same status, or the final status if
-    it is known by then.
+    """Submit ISO 20022 messages. The gateway waits a few seconds and then responds with the current
+    status. Resending the same request body returns the same status, or the final status if it is
+    known by then.
     """
     parts = _authorize_caller(request)
     traceparent = request.headers.get(tracing.HEADER, "")

@@ -52,10 +52,10 @@ class IsoConfig:
     """The bank's name, used in responses."""
 
     bank_codes: dict[str, str] = field(default_factory=dict)
-    """BICs by country and national bank code, such as `DE37040044`. They identify the bank of an
-    IBAN in an order without a BIC, and this bank's own IBANs."""
+    """BICs by country and national bank code, such as `DE37040044`. The gateway uses them to
+    recognize this bank's own IBANs, and to find an IBAN's bank if an order has no BIC."""
     order_status: Literal["pacs.002", "pain.002"] = "pacs.002"
-    """The message that answers a pain.001. Version 03 always gets pain.002."""
+    """The message type of the response to a pain.001. Version 03 always gets a pain.002."""
 
     account: str = ""
     """The ledger account to pay from, as 40 hex digits. If empty, the bank's root account is
@@ -94,7 +94,7 @@ class IsoConfig:
     unknown. The final status follows.
     """
     valid_for_s: int = 600
-    """Seconds for which a signed payment remains valid for ordering."""
+    """Seconds within which a signed payment must be included in a block."""
     give_up_s: int = 3_600
     """Seconds after which a payment that has provably not settled is rejected instead of
     retried.
@@ -108,13 +108,11 @@ class IsoConfig:
     rejection is reported only after the payment's sanctions hits are decided.
     """
     request_approval: bool = False
-    """Whether a payment above the signing limits of the gateway's key waits for a second person
-    under Approvals. If false, it is rejected with AM14.
+    """Whether a payment above the signing limits of the gateway's key waits for an approver on the
+    Approvals page. If false, the payment is rejected with AM14.
     """
     hold_for_s: int = 0
-    """Seconds after which a held payment expires. With 0, it is held as long as the network
-    allows.
-    """
+    """Seconds after which a held payment expires. If 0, the network's maximum applies."""
     queue_for_s: int = 86_400
     """Seconds after which a queued payment without `RjctTm` expires, from protocol level 6. With
     `may_wait`, `hold_for_s` applies instead.
@@ -126,16 +124,15 @@ class IsoConfig:
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     """Minimum level to log."""
     customer_limit: tuple[CustomerLimit, ...] = ()
-    """The limits of each debtor in one currency. The gateway enforces them, and the ledger does
-    not.
+    """Sending limits for each debtor in one currency, enforced by the gateway and not the ledger.
     """
     deliver_to: Literal["folder", "https"] = "folder"
     """Whether the gateway writes its output to `folder`, or the payment hub fetches it from
     `/v1/iso20022/outbox`.
     """
     group_entries_from: date | None = None
-    """The first day on which an account's entries of one block share a camt.054. If unset, each
-    entry has its own.
+    """The first day on which the gateway writes one camt.054 per account and block. If unset, it
+    writes one camt.054 per entry.
     """
     group_entries_until: date | None = None
     """The last day on which entries are grouped. Set it to turn grouping off again."""

@@ -42,10 +42,14 @@ class _FetchQuery(BaseModel):
 class OutboxMessage(BaseModel):
     """A message for the payment hub."""
 
-    id: str = Field(description="The same at every delivery. Use it to detect duplicates.")
+    id: str = Field(
+        description="The message id, which stays the same on redelivery. Use it to detect duplicates."
+    )
     kind: Kind = Field(description="A response, another bank's message, or a notification.")
     document: str = Field(description="The ISO 20022 message, as XML.")
-    traceparent: str | None = Field(None, description="The W3C trace context, if it is traced.")
+    traceparent: str | None = Field(
+        None, description="The W3C trace context, if the message is traced."
+    )
 
 
 class OutboxPage(BaseModel):
@@ -78,8 +82,8 @@ class AcknowledgedCount(BaseModel):
     },
 )
 async def _fetch_messages(request: web.Request) -> OutboxPage:
-    """Fetch responses, other banks' messages and notifications. Each is offered until it is
-    acknowledged.
+    """Fetch responses, other banks' messages and notifications. Each message is returned until you
+    acknowledge it.
     """
     outbox = _get_outbox(request)
     try:
@@ -112,7 +116,7 @@ async def _fetch_messages(request: web.Request) -> OutboxPage:
     "iso_outbox_ack", "POST /v1/iso20022/outbox/ack", _SCOPES, request=OutboxAcknowledgement
 )
 async def _acknowledge_messages(request: web.Request) -> AcknowledgedCount:
-    """Remove messages from the outbox. Unknown ids are ignored, so it is safe to repeat."""
+    """Remove messages from the outbox. Unknown ids are ignored, so the request is safe to retry."""
     outbox = _get_outbox(request)
     body = await parse_json_body(request, OutboxAcknowledgement)
     return AcknowledgedCount(acknowledged=await outbox.acknowledge(body.ids))

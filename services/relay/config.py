@@ -40,8 +40,8 @@ class RelayConfig:
     With `bank`, they also contain AML findings.
     """
     events: tuple[Literal["payment", "authorization", "deal"], ...] = ("payment",)
-    """The kinds of events to publish. Those of authorizations and deals have their own CloudEvents
-    types, so add them only when every consumer checks the type.
+    """The kinds of events to publish. Authorization and deal events have separate CloudEvents
+    types, so enable them only when every consumer checks the type.
     """
     standby: bool = False
     """Whether relays for this topic share a lease in the books database, so that one publishes and

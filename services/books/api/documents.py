@@ -49,7 +49,8 @@ class PaymentMessage(Struct, frozen=True, kw_only=True):
     asset: str
     exponent: int
     amount_minor: Minor
-    """The instructed amount. For a payment that the gateway rejected, only this is real."""
+    """The instructed amount. If the gateway rejected the payment, its ledger amount is only a
+    placeholder."""
 
 
 class FoundPayment(Payment, frozen=True, kw_only=True):
@@ -67,7 +68,7 @@ class OnePayment(FoundPayment, frozen=True, kw_only=True):
     """The response to a lookup of a single payment."""
 
     legs: list[Payment] | UnsetType = UNSET
-    """For an instruction, all legs that you may see."""
+    """For an instruction, all legs that you have access to."""
     as_of: AsOf
 
 
@@ -85,7 +86,7 @@ class PageOfLines(Struct, frozen=True, kw_only=True, omit_defaults=True):
     continues from there.
     """
     incomplete: bool = False
-    """Present if the books have a gap, whose entries are on no page."""
+    """Present if the index has a gap. Entries from the missing blocks are not returned."""
 
 
 class PageOfPayments(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -140,7 +141,7 @@ class Case(Struct, frozen=True, kw_only=True):
 
     payment: Payment
     digest: Hex
-    """The transaction digest, by which a decision identifies the payment."""
+    """The transaction digest, which identifies the payment in a reviewer's decision."""
     until_ms: int
     """When the hold expires. Without a decision by then, the reserved funds return to the payer."""
     ended: Payment | None

@@ -70,7 +70,7 @@ _TOKEN_CHECK_INTERVAL_MIN_S: Final = 0.05
 _STREAM_PARAMS: Final = {
     "from": "Start after this position, or after this block if only a height is given. By default, "
     "only new events are sent. `Last-Event-ID` takes precedence.",
-    "receipts": "true to include each event's receipt, if the token may read it.",
+    "receipts": "true to include each event's receipt, if the token has access to it.",
     "events": "The kinds of events, separated by commas: payment (the default), authorization and deal.",
     **MIN_HEIGHT_PARAM,
 }
@@ -148,7 +148,7 @@ async def stream_account_events(request: web.Request) -> web.StreamResponse:
 
 @ROUTES.add("stream", "GET /v1/stream", READERS, refusals=SEARCH_REFUSALS)
 async def stream_all_events(request: web.Request) -> web.StreamResponse:
-    """Stream the history of all accounts that you may read as server-sent events."""
+    """Stream the history of all accounts that you have access to, as server-sent events."""
     return await _stream_events(request, None)
 
 

@@ -67,7 +67,7 @@ class Balances(Model):
 
 
 class Account(Model):
-    """An account whose history you may read."""
+    """An account whose history you have access to."""
 
     account: Hex
     participant: int
@@ -78,8 +78,8 @@ class Account(Model):
 
 
 class Accounts(Model):
-    """One page of the accounts that you may read. Each bank's root account comes first, then its
-    other accounts in the order opened.
+    """One page of the accounts that you have access to. Each bank's root account comes first,
+    followed by its other accounts in order of creation.
     """
 
     accounts: list[Account]
@@ -105,7 +105,7 @@ class Totals(Model):
     reserved_change_minor: Minor | None = optional_field()
     """The increase in the funds reserved for pending payments. Absent if 0."""
     first_height: int | None = optional_field()
-    """With `last_height`, this asset's own blocks. Absent unless a business calendar applies."""
+    """The first block of the period for this asset. Absent unless a business calendar applies."""
     last_height: int | None = optional_field()
 
 
@@ -141,8 +141,8 @@ class Decision(Model):
     after: str
     """The new value, in the same format as `before`. For an asset, its supply cap."""
     setting: str | None = None
-    """For a change of a bank or of an asset's issuer, what changed, such as "bank-a: status".
-    `before` and `after` are then text.
+    """For a change to a bank or to an asset's issuer, the setting that changed, such as "bank-a:
+    status". `before` and `after` are then text.
     """
 
 
@@ -224,7 +224,7 @@ class Status(Model):
     alarms: list[Alarm]
     """Open alerts; empty without the scope `read:all`."""
     gaps: list[list[int]] = []
-    """The first and last block of each range that the books lack."""
+    """The first and last block of each range that is missing from the index."""
 
 
 class Ready(Model):

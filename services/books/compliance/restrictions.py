@@ -52,7 +52,7 @@ _CAUSES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class IndexedRestriction:
-    """A restriction after one change. It has no flags if that change lifted it."""
+    """The state of a restriction after a change. `flags` is empty if the change lifted it."""
 
     place: LedgerPosition
     time_ms: int
@@ -71,7 +71,7 @@ class IndexedRestriction:
     flags_before: RestrictionFlag
     asset: Asset | None
     amount_minor: int
-    """With `asset`, the blocked amount."""
+    """The blocked amount, if `asset` is set."""
     payee: Party | None
     """For a screening hit, the payee of the rejected payment."""
 

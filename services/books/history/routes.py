@@ -79,7 +79,7 @@ _ACCOUNTS_LIMIT: Final = 50
     refusals=SEARCH_REFUSALS,
 )
 async def list_accounts(request: web.Request) -> schemas.Accounts:
-    """List the accounts whose history you may read."""
+    """List the accounts whose history you have access to."""
     query = request[QUERY]
     bank = parse_int_param(query["bank"], "bank") if "bank" in query else None
     after = parse_account_param(query["after"], "after") if "after" in query else None
@@ -179,7 +179,7 @@ async def get_history(request: web.Request) -> web.Response:
     refusals=SEARCH_REFUSALS,
 )
 async def get_payments(request: web.Request) -> web.Response:
-    """Search all payments that you may see."""
+    """Search all payments that you have access to."""
     query = request[QUERY]
     payment_query = parse_search_query(query, request.app[BOOKS].zone)
 

@@ -33,7 +33,7 @@ class Returned(Model):
 
     settled_minor: Minor
     pending_minor: Minor
-    """Ordered but not final. It may still fail."""
+    """The amount of returns that are in a block but are not final yet. They may still fail."""
     as_of: AsOf
 
 

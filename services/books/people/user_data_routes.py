@@ -83,10 +83,10 @@ class Notes(Model):
 class NewWebhook(Model):
     url: Annotated[str, StringConstraints(min_length=1, max_length=1_024)]
     account: AccountText | None = None
-    """Send only this account's payments; null for all payments that you may see."""
+    """Send only this account's payments; null for all payments that you have access to."""
     after: PlaceText | CursorText | None = None
-    """Start after this position; null to start with new payments. A `cursor` starts with all events
-    of its payment.
+    """Start after this position; null to start with new payments. If you pass an entry's `cursor`,
+    delivery starts with all events of that entry's payment.
     """
     events: list[Literal["payment", "authorization", "deal", "approval"]] = ["payment"]
     """The kinds of events to send."""

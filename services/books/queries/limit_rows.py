@@ -34,7 +34,7 @@ from tallystick.services.books.queries.versions import (
 
 @dataclass(frozen=True, slots=True)
 class SetChange:
-    """The change that produced a set of limit rows."""
+    """The change that produced a set of limits."""
 
     place: LedgerPosition
     time_ms: int
@@ -44,7 +44,7 @@ class SetChange:
 
 @dataclass(frozen=True, slots=True)
 class IndexedLimitSet:
-    """The limit rows of the network or a bank for one asset and one tier or account."""
+    """The limits that the network or a bank has set for one asset and one tier or account."""
 
     source: Source
     participant: int | None

@@ -28,14 +28,14 @@ class CustomerLimit:
     asset: str
     """The currency, such as EUR."""
     per_payment: str = ""
-    """The largest payment. If empty, there is no such limit."""
+    """The maximum amount per payment. If empty, the amount is unlimited."""
     per_day: str = ""
-    """The largest total in 24 hours. If empty, there is no such limit."""
+    """The maximum total in 24 hours. If empty, the total is unlimited."""
     action: Literal["reject", "hold"] = "reject"
     """Whether a payment above a limit is rejected, or held for a reviewer."""
     customer: str = ""
-    """The IBAN, account number or ledger account of the customer for whom this table replaces the
-    default. If empty, this table is the default.
+    """The IBAN, account number or ledger account of the customer to whom these limits apply. If
+    empty, they are the default limits for all other customers.
     """
 
 

@@ -79,7 +79,7 @@ async def list_access_log(request: web.Request) -> web.Response:
     "GET /v1/access-log/verification",
     OFFICERS,
     response=AccessLogVerification,
-    query={"head": "An earlier head, which the log must still contain."},
+    query={"head": "A `head` value that you saved earlier. The log must still contain it."},
 )
 async def verify_access_log(request: web.Request) -> web.Response:
     """Verify your organization's access log and case history. Also requires read:own or read:all.

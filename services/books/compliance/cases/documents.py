@@ -27,10 +27,10 @@ class CaseSummary(Struct, frozen=True, kw_only=True):
 
     number: int
     account: Hex | None
-    """The account with which the case began. Null for a screened name without an account."""
+    """The account on which the case was opened. Null if the screened party has no account."""
     opened_ms: int
     version: int
-    """The number of the last event in its history."""
+    """The number of the last event in the case's history."""
     owner: str | None
     deadline_ms: int
     outcome: CaseOutcome | None
@@ -38,10 +38,10 @@ class CaseSummary(Struct, frozen=True, kw_only=True):
     closed_ms: int | None
     counts: list[CaseAlertCount]
     screened_name: str | None
-    """The name in the first hit of a case without an account."""
+    """For a case without an account, the name that caused the first sanctions hit."""
     customer_name: str | UnsetType = UNSET
-    """The name of a customer of the payment hub who has no account. An export also has that of
-    any other customer, if the bank knows it.
+    """The customer's name, for a payment hub customer without a ledger account. Exports include the
+    name of any customer, if the bank knows it.
     """
 
 
@@ -83,12 +83,12 @@ class CaseAlert(Struct, frozen=True, kw_only=True):
 
 
 class CaseListVersion(Struct, frozen=True, kw_only=True):
-    """The version of a sanctions list that was in force when a hit was found."""
+    """The version of a sanctions list that was active when a hit was found."""
 
     name: str
     version: int
     published: str
-    """The date that the list states, or empty."""
+    """The list's publication date, or empty if it has none."""
     digest: Hex
 
 
@@ -106,14 +106,14 @@ class CaseHit(Struct, frozen=True, kw_only=True):
     accounts: list[Hex]
     """The party's accounts at your bank."""
     unfrozen_accounts: list[Hex]
-    """Those whose debits are not stopped."""
+    """The entries of `accounts` that can still be debited."""
     is_freeze_declined: bool
     freeze_refusal: str | None = None
-    """The reason code with which the ledger last rejected the freeze or its lifting."""
+    """The reason code of the last freeze or unfreeze request that the ledger rejected."""
 
 
 class CaseStoppedPayment(Struct, frozen=True, kw_only=True):
-    """An incoming payment with a hit, or an outgoing one whose enforcement is incomplete."""
+    """A payment with a sanctions hit: incoming, or outgoing with enforcement still incomplete."""
 
     reference: Hex
     """The payment's digest, under which its amount is blocked."""
@@ -122,7 +122,7 @@ class CaseStoppedPayment(Struct, frozen=True, kw_only=True):
     hits: list[Hex]
     side: AlertSide
     account: Hex
-    """Your bank's side of the payment."""
+    """The account on your bank's side of the payment."""
     asset: str
     exponent: int
     amount_minor: Minor
@@ -130,10 +130,10 @@ class CaseStoppedPayment(Struct, frozen=True, kw_only=True):
     """`stopped`, `held`, `released`, `returning`, `return_due`, `return_sent` or `returned`."""
     status: str
     outstanding: str | None
-    """What the ledger has not done yet, and why. It keeps the case open unless it is waived."""
+    """The step still pending on the ledger, and why. Unless waived, it keeps the case open."""
     is_waived: bool
     approved_action: str | None
-    """`return` or `waive`, if `first_approver` has approved it and a second officer must."""
+    """The action (`return` or `waive`) that `first_approver` approved, pending a second officer."""
     first_approver: str | None
 
 

@@ -89,7 +89,7 @@ class CaseQuery:
     owner: str = ""
     """A user name, or `UNASSIGNED`."""
     account: bytes | None = None
-    """Any account of the customer."""
+    """Return only the cases of this account's customer."""
     from_ms: int | None = None
     to_ms: int | None = None
     """Exclusive upper bound on the time at which the case was opened."""

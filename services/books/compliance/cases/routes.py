@@ -76,15 +76,15 @@ class NewCaseEvent(Model):
     owner: str = ""
     """For `assign`: the subject of the new owner's token. Empty leaves the case unassigned."""
     deadline_ms: _Number | None = None
-    """For `set_deadline`."""
+    """For `set_deadline`: the new deadline."""
     outcome: CaseOutcome | None = None
-    """For `decide`."""
+    """For `decide`: the outcome of the case."""
     alert: str = ""
     """For `clear_hit`, `confirm_hit`, `return_payment` and `waive_step`: the id of the alert."""
     version: _Number | None = None
     """For `decide`: the version that you read. The request fails if an alert was added since."""
     no_freeze_reason: str | None = None
-    """For `confirm_hit`: why the customer's accounts are not to be frozen. By default they are."""
+    """For `confirm_hit`: a reason not to freeze the customer's accounts. Omit it to freeze them."""
 
 
 @ROUTES.add(
@@ -95,8 +95,8 @@ class NewCaseEvent(Model):
         "state": "open (default), overdue, closed or all.",
         "source": "Only cases with an alert from this source: model, rule or sanctions.",
         "outcome": "not_suspicious, monitor, fraud or reported. Makes `closed` the default state.",
-        "owner": "The subject of the owner's token, or - for unassigned cases.",
-        "account": "Any account of the customer.",
+        "owner": "The case owner's token subject, or `-` for unassigned cases.",
+        "account": "Return only the cases of this account's customer.",
         **TIME_RANGE_PARAMS,
         **PAGE_PARAMS,
     },
@@ -178,7 +178,7 @@ async def create_case_event(request: web.Request) -> documents.CaseVersion:
     "export_case", "GET /v1/cases/{number}/export", OFFICERS, media_types=("application/zip",)
 )
 async def download_case(request: web.Request) -> web.Response:
-    """Download a case and its receipts as a ZIP archive that verifies offline. Also requires
+    """Download a case and its receipts as a ZIP archive for offline verification. Also requires
     read:own.
     """
     return await send_case_export(request, _require_officer(request))

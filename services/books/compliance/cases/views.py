@@ -101,7 +101,7 @@ class CaseSummary:
     """The account with which the case began, or None for a screened name without an account."""
     opened_ms: int
     version: int
-    """The number of the last event in its history."""
+    """The number of the last event in the case's history."""
     owner: str | None
     deadline_ms: int
     outcome: CaseOutcome | None
@@ -178,15 +178,15 @@ class HitView:
     accounts: tuple[bytes, ...]
     """The party's accounts at the bank."""
     unfrozen: tuple[bytes, ...]
-    """Those whose debits are not stopped."""
+    """The entries of `accounts` that can still be debited."""
     freeze_state: FreezeState | None
     freeze_refusal: str | None = None
-    """The reason code with which the ledger last rejected the freeze or its lifting."""
+    """The reason code of the last freeze or unfreeze request that the ledger rejected."""
 
 
 @dataclass(frozen=True, slots=True)
 class StoppedPaymentView:
-    """An incoming payment with a hit, or an outgoing one whose enforcement is incomplete."""
+    """A payment with a sanctions hit: incoming, or outgoing with enforcement still incomplete."""
 
     reference: str
     """The payment's digest in hex, under which its amount is blocked."""
@@ -203,7 +203,7 @@ class StoppedPaymentView:
     is_waived: bool
     can_return: bool
     approved_action: str | None
-    """`return` or `waive`, if `first_approver` has approved it and a second officer must."""
+    """The action (`return` or `waive`) that `first_approver` approved, pending a second officer."""
     first_approver: str | None
 
 

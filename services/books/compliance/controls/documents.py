@@ -36,7 +36,7 @@ class LimitRow(Struct, frozen=True, kw_only=True):
 
 
 class LimitSetChange(Struct, frozen=True, kw_only=True):
-    """The change that produced a set of limit rows."""
+    """The change that produced a set of limits."""
 
     place: PlaceText
     time_ms: int
@@ -45,7 +45,7 @@ class LimitSetChange(Struct, frozen=True, kw_only=True):
 
 
 class LimitSet(Struct, frozen=True, kw_only=True):
-    """The limit rows of the network or a bank for one asset and one tier or account."""
+    """The limits that the network or a bank has set for one asset and one tier or account."""
 
     source: Annotated[str, openapi_enum("network", "bank", "account")]
     participant: int | None
@@ -55,7 +55,7 @@ class LimitSet(Struct, frozen=True, kw_only=True):
     account: Hex | None
     rows: list[LimitRow]
     change: LimitSetChange | None
-    """Null for a token that is bound to accounts."""
+    """Null if the token is restricted to specific accounts."""
 
 
 class LimitSets(Struct, frozen=True, kw_only=True):
@@ -89,7 +89,7 @@ class BankRoleChanges(Struct, frozen=True, kw_only=True):
 
 
 class Restriction(Struct, frozen=True, kw_only=True):
-    """A restriction after one change. It has no flags if that change lifted it."""
+    """The state of a restriction after a change. `flags` is empty if the change lifted it."""
 
     place: PlaceText
     time_ms: int
@@ -106,7 +106,7 @@ class Restriction(Struct, frozen=True, kw_only=True):
     asset: str | None
     exponent: int | None
     amount_minor: Minor
-    """With `asset`, the blocked amount."""
+    """The blocked amount, if `asset` is set."""
     payee: Party | None
     """For a screening hit, the payee of the rejected payment."""
 
@@ -121,7 +121,7 @@ class Restrictions(Struct, frozen=True, kw_only=True):
 
 
 class IncomingFinding(Struct, frozen=True, kw_only=True):
-    """A limit row of a payee that reported or rejected a payment."""
+    """A record of an incoming payment that was reported or rejected under the payee's limits."""
 
     height: int
     time_ms: int
@@ -145,7 +145,7 @@ class IncomingFindings(Struct, frozen=True, kw_only=True):
     next: PlaceText | None
     """Pass this as `before` to get the next page; null on the last page."""
     complete_through: int
-    """Every finding up to this block is listed. Later ones may still be missing."""
+    """Every finding up to this block is listed. Later findings may still be missing."""
     as_of: AsOf
 
 
@@ -170,7 +170,7 @@ class LimitReplayTotal(Struct, frozen=True, kw_only=True):
 
 
 class LimitReplayDifference(Struct, frozen=True, kw_only=True):
-    """A payment with a different result under the proposed rows."""
+    """A payment with a different result under the proposed limits."""
 
     place: PlaceText
     time_ms: int
@@ -183,27 +183,28 @@ class LimitReplayDifference(Struct, frozen=True, kw_only=True):
     before: Action
     after: Action
     may_wait: bool | None
-    """If false, a hold would have declined the payment. Null if that is unknown."""
+    """Whether the payment allowed a hold. If false, it would be declined instead. Null if
+    unknown."""
     account: Hex
-    """The account whose row produced the finding."""
+    """The account whose limit produced the finding."""
     finding: Finding
-    """The finding under the proposed rows or, if they allow the payment, under today's."""
+    """The finding under the proposed limits or, if they allow the payment, the current limits."""
 
 
 class LimitReplayOmission(Struct, frozen=True, kw_only=True):
-    """The payments for which the proposed rows on one measure were left out."""
+    """The number of payments for which the replay skipped the proposed limits on one measure."""
 
     measure: str
     payments: int
 
 
 class LimitReplay(Struct, frozen=True, kw_only=True):
-    """How a change of limit rows would have affected past payments."""
+    """How a change to the limits would have affected past payments."""
 
     first_height: int
     last_height: int
     is_partial: bool
-    """True if the period had too many payments, so that the replay begins later."""
+    """True if the replay skipped the start of the period because there were too many payments."""
     payments: int
     not_replayed: list[LimitReplayOmission]
     """The payments without a recorded score, screening or monitoring result, by measure."""

@@ -39,7 +39,7 @@ from tallystick.services.books.queries.versions import (
 
 @dataclass(frozen=True, slots=True)
 class IndexedIncomingFinding:
-    """A limit row of a payee that reported or rejected a payment."""
+    """A record of an incoming payment that was reported or rejected under the payee's limits."""
 
     height: int
     time_ms: int
@@ -62,7 +62,7 @@ class IncomingPage:
     next: LedgerPosition | None
     as_of: AsOf
     complete_through: int
-    """Every finding up to this block is stored. Later ones may still be missing."""
+    """Every finding up to this block is stored. Later findings may still be missing."""
     has_gap: bool
     """Whether some findings are known to exist, but no node provides them."""
 

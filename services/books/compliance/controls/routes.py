@@ -49,16 +49,19 @@ T = TypeVar("T")
 
 ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
 _BANK_PARAMS: Final = {
-    "bank": "Return only what applies at the bank with this number.",
+    "bank": "Return only the results for the bank with this number.",
     "before": "Return only changes before this position.",
     **LIMIT_PARAM,
     **MIN_HEIGHT_PARAM,
 }
-_ACCOUNT_PARAMS: Final = {"account": "Return only what applies to this account.", **_BANK_PARAMS}
+_ACCOUNT_PARAMS: Final = {
+    "account": "Return only the results that apply to this account.",
+    **_BANK_PARAMS,
+}
 
 
 class LimitReplayRequest(Model):
-    """A proposed change of limit rows."""
+    """A proposed change to the limits."""
 
     change: Annotated[str, StringConstraints(max_length=2 * TRANSACTION_BYTES_MAX)]
     """An encoded `Change` or `ChangePolicy` in hex. It need not be signed."""
@@ -67,7 +70,7 @@ class LimitReplayRequest(Model):
 
 @ROUTES.add("limits", "GET /v1/limits", READERS, query=ASSET_PARAM | _ACCOUNT_PARAMS)
 async def list_limits(request: web.Request) -> documents.LimitSets:
-    """List the limit rows in force that you may see."""
+    """List the active limits that you have access to."""
     return _serialize_limit_sets(await _read_page(request, limit_rows.list_active_limit_sets))
 
 
@@ -75,7 +78,7 @@ async def list_limits(request: web.Request) -> documents.LimitSets:
     "limit_changes", "GET /v1/limits/changes", INSTITUTIONS, query=ASSET_PARAM | _ACCOUNT_PARAMS
 )
 async def list_limit_changes(request: web.Request) -> documents.LimitSets:
-    """List the changes to limit rows."""
+    """List the changes to limits."""
     return _serialize_limit_sets(await _read_page(request, limit_rows.list_limit_set_changes))
 
 
@@ -94,7 +97,7 @@ async def list_bank_role_changes(request: web.Request) -> documents.BankRoleChan
 
 @ROUTES.add("restrictions", "GET /v1/restrictions", INSTITUTIONS, query=_ACCOUNT_PARAMS)
 async def list_restrictions(request: web.Request) -> documents.Restrictions:
-    """List the restrictions in force."""
+    """List the active restrictions."""
     return _serialize_restrictions(await _read_page(request, restrictions.list_active_restrictions))
 
 
@@ -120,7 +123,7 @@ async def list_restriction_changes(request: web.Request) -> documents.Restrictio
     },
 )
 async def get_incoming_findings(request: web.Request) -> documents.IncomingFindings:
-    """List the incoming payments that a payee's limit row reported or rejected."""
+    """List the incoming payments that were reported or rejected under a payee's limits."""
     page = await _read_page(request, list_incoming_findings)
     findings = [
         build_document(
@@ -155,7 +158,7 @@ async def get_customer(request: web.Request) -> documents.Customer:
     refusals=SEARCH_REFUSALS,
 )
 async def replay_limit_change(request: web.Request) -> documents.LimitReplay:
-    """Replay past payments under a proposed change of limits or tiers."""
+    """Replay past payments under a proposed change to limits or tiers."""
     body = await parse_json_body(request, LimitReplayRequest)
     change = _decode_change(body.change)
     with request.app[EXPORTS].reserve(get_viewer(request).name, 1):

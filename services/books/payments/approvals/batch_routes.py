@@ -36,7 +36,7 @@ class BatchLine(Model):
     transaction: Annotated[str, Field(pattern="^([0-9a-fA-F]{2})+$")]
     """The encoded payment in hex, with the preparer's signature only."""
     id: Annotated[str, Field(max_length=256)]
-    """The payment's id as the file spells it."""
+    """The payment's id as written in the file."""
     line: Annotated[int, Field(ge=0, lt=2**31)]
 
 
@@ -48,7 +48,7 @@ class NewBatch(Model):
     again: bool = False
     """Prepare the file even if the same lines were declined."""
     new_payments: bool = False
-    """Accept ids that look like reformatted ones of earlier payments, such as 1 for 0001."""
+    """Accept ids that look like reformatted versions of earlier payment ids, such as 1 for 0001."""
 
 
 class LineSignature(Model):
@@ -89,7 +89,7 @@ ROUTES: Final = BooksRouteTable(refusals=LOOKUP_REFUSALS)
     logs_access=True,
 )
 async def get_approval_batch(request: web.Request) -> PageOfApprovals:
-    """List the approvals of a batch in the order of their file."""
+    """List the approvals of a batch, in the same order as in the payment file."""
     offset = min(parse_int_param(request[QUERY].get("cursor", "0"), "cursor"), BATCH_MAX)
     arguments = get_viewer(request), request.match_info["batch"], request.app[BOOKS].now_ms()
     views = await run_query(request, get_batch, *arguments, offset, PAGE_SIZE + 1)
@@ -108,7 +108,7 @@ async def get_approval_batch(request: web.Request) -> PageOfApprovals:
     refusals=ACCOUNT_REFUSALS,
 )
 async def prepare_approval_batch(request: web.Request) -> BatchId:
-    """Prepare a payment file for approval as a whole. Repeating it has no effect. Also requires
+    """Prepare a payment file for approval as a whole. The request is idempotent. Also requires
     read:own or read:accounts.
     """
     body = await parse_json_body(request, NewBatch)
@@ -134,8 +134,8 @@ async def prepare_approval_batch(request: web.Request) -> BatchId:
     request=BatchSignatures,
 )
 async def sign_approval_batch(request: web.Request) -> BatchId:
-    """Add all of these signatures, or none. A payment file needs one for each waiting line. Then
-    get the batch, and submit the transactions that have signatures.
+    """Sign several approvals atomically. For a payment file, sign every line that awaits approval.
+    Then fetch the batch and submit the signed transactions.
     """
     body = await parse_json_body(request, BatchSignatures)
     signatures = {
@@ -154,7 +154,7 @@ async def sign_approval_batch(request: web.Request) -> BatchId:
     request=BatchDecline,
 )
 async def decline_approval_batch(request: web.Request) -> BatchId:
-    """Decline all of these approvals, or none. For a payment file, name each waiting line."""
+    """Decline several approvals atomically. For a payment file, list every waiting line."""
     body = await parse_json_body(request, BatchDecline)
     digests = [bytes.fromhex(approval) for approval in body.approvals]
     batch = await batches.decline_batch(

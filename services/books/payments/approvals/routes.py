@@ -62,7 +62,7 @@ class Approval(Model):
     """The EIP-712 digest that each approver signs."""
     state: ApprovalState
     transaction: Hex
-    """The encoded transaction. It has signatures only once it has all of them."""
+    """The encoded transaction. Signatures are included only after all have been collected."""
     keys: list[Hex]
     threshold: int
     missing: int
@@ -71,19 +71,19 @@ class Approval(Model):
     payee_credential: str | None
     """The credential to submit with the transaction, once it has all signatures."""
     place: str | None
-    """The position of the ledger's outcome for the transaction's id, if there is one."""
+    """The ledger position of the outcome for this transaction id, if an outcome exists."""
     account: Hex | None = None
     payment_id: Hex | None = None
-    """The transaction's id, by which its receipt is found."""
+    """The transaction's id. Use it to look up the receipt."""
     reference: str | None = None
     """The text whose hash is the transaction's id."""
     message: ApprovalMessage | None = None
     batch: Hex | None = None
-    """The batch of the payments that came in the same file."""
+    """The id of the batch, which groups the payments from one file."""
     batch_size: int = 1
-    """In a grouped list, the number of the batch's approvals that this one stands for."""
+    """In a grouped list, the number of approvals in the batch that this entry represents."""
     file_name: str | None = None
-    """The payment file, if this is one of its lines. They are approved only as a batch."""
+    """The payment's source file, if any. A file's payments can only be approved as a batch."""
     line: int | None = None
 
 
@@ -163,7 +163,7 @@ async def get_approvals(request: web.Request) -> PageOfApprovals:
 
 @ROUTES.add("get_approval", "GET /v1/approvals/{approval}", READERS, query={}, logs_access=True)
 async def get_approval(request: web.Request) -> Approval:
-    """Get an approval by its id, or by at least 12 digits of it."""
+    """Get an approval by its id, or by a prefix of at least 12 hex digits."""
     return serialize_approval(await build_actions(request).get(request.match_info["approval"]))
 
 
@@ -175,7 +175,7 @@ async def get_approval(request: web.Request) -> Approval:
     refusals=ACCOUNT_REFUSALS,
 )
 async def prepare_approval(request: web.Request) -> Approval:
-    """Prepare a transaction for approval. Repeating it has no effect. Also requires read:own or
+    """Prepare a transaction for approval. The request is idempotent. Also requires read:own or
     read:accounts.
     """
     body = await parse_json_body(request, NewApproval)
@@ -190,8 +190,8 @@ async def prepare_approval(request: web.Request) -> Approval:
     "sign_approval", "POST /v1/approvals/{approval}/signatures", SIGNERS, request=ApprovalSignature
 )
 async def sign_approval(request: web.Request) -> Approval:
-    """Add your signature. If it is the last, submit the returned transaction. Also requires
-    read:own or read:accounts.
+    """Sign an approval. If yours is the last required signature, submit the returned transaction.
+    Also requires read:own or read:accounts.
     """
     body = await parse_json_body(request, ApprovalSignature)
     view = await build_actions(request).approve(

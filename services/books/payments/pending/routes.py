@@ -101,7 +101,7 @@ ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
         "account": "Return only the payments to which this account is a party.",
         "type": "authorization, deal or queued.",
         "request": "A payment request's commitment or the hash of a deal's name, in hex.",
-        "after": "A position: return only later payments.",
+        "after": "Return only payments after this position.",
         **LIMIT_PARAM,
         **MIN_HEIGHT_PARAM,
     },

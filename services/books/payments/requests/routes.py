@@ -26,7 +26,7 @@ from tallystick.services.books.queries.pending import PendingQuery, list_pending
 
 
 class ProcessingPayment(Struct, frozen=True, kw_only=True):
-    """A payment for the request that is ordered but not final. It may still fail."""
+    """A payment for the request that is in a block but is not final yet. It may still fail."""
 
     asset: str
     exponent: int
@@ -41,7 +41,7 @@ class RequestPayments(Struct, frozen=True, kw_only=True):
     lines: list[Line]
     """Settled payments, oldest first."""
     next: PlaceText | None
-    """Pass it as `after` to get the next page; null on the last page."""
+    """Pass this as `after` to get the next page; null on the last page."""
     processing: list[ProcessingPayment]
     authorized: list[PendingPayment] | UnsetType = UNSET
     """Open authorizations for the request. Absent if there are none."""
@@ -55,7 +55,7 @@ ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
     "request_payments",
     "GET /v1/accounts/{account}/requests/{commitment}",
     READERS,
-    query={"after": "A position: return only later payments.", **MIN_HEIGHT_PARAM},
+    query={"after": "Return only payments after this position.", **MIN_HEIGHT_PARAM},
 )
 async def list_request_payments(request: web.Request) -> RequestPayments:
     """List the settled and pending payments for one of the account's payment requests."""

@@ -40,7 +40,7 @@ ROUTES: Final = BooksRouteTable(has_etags=True, refusals=SEARCH_REFUSALS)
     "queue", "GET /v1/queue", INSTITUTIONS, query=_ASSET_PARAM | _BANK_PARAM | MIN_HEIGHT_PARAM
 )
 async def get_queue(request: web.Request) -> schemas.PaymentQueue:
-    """List a bank's queued payments in one asset, front first.
+    """List a bank's queued payments in one asset, in queue order.
 
     The ledger limits a queue to 1,000 payments, so there is no paging.
     """
@@ -67,12 +67,12 @@ async def get_queue(request: web.Request) -> schemas.PaymentQueue:
     query={
         **_ASSET_PARAM,
         **_BANK_PARAM,
-        "date": "A business date. Default: the current one.",
+        "date": "A business date. Default: the current business date.",
         **MIN_HEIGHT_PARAM,
     },
 )
 async def get_liquidity(request: web.Request) -> schemas.Liquidity:
-    """Get a bank's position, its liquidity curve and the funds that would release its queue."""
+    """Get a bank's position, its liquidity curve and the funds needed to settle its queue."""
     query = request[QUERY]
     viewer = get_viewer(request)
     zone = request.app[BOOKS].zone

@@ -14,7 +14,8 @@ PhaseName: TypeAlias = Annotated[
 
 
 class QueuedPayment(Struct, frozen=True, kw_only=True):
-    """A payment in a bank's queue. `Resolve` and `ManageQueue` name it by payer, id and digest."""
+    """A payment in a bank's queue. `Resolve` and `ManageQueue` identify it by payer, id and
+    digest."""
 
     place: PlaceText
     time_ms: int
@@ -33,7 +34,7 @@ class QueuedPayment(Struct, frozen=True, kw_only=True):
 
 
 class PaymentQueue(Struct, frozen=True, kw_only=True):
-    """A bank's whole queue in one asset, front first."""
+    """All of a bank's queued payments in one asset, in queue order."""
 
     asset: str
     exponent: int
@@ -42,15 +43,15 @@ class PaymentQueue(Struct, frozen=True, kw_only=True):
 
 
 class FundsNeeded(Struct, frozen=True, kw_only=True):
-    """The additional funds with which queued payments would settle, without and with netting."""
+    """The additional funds needed to settle queued payments, with and without netting."""
 
     gross_minor: Minor
     netted_minor: Minor | None
-    """Null in a shard, which does not know the other banks' queues."""
+    """Null on a shard, because a shard does not store the other banks' queues."""
 
 
 class QueueSummary(Struct, frozen=True, kw_only=True):
-    """An account's queued payments. Timed payments are not due before their earliest time."""
+    """An account's queued payments. Timed payments become due at their earliest settlement time."""
 
     due: int
     timed: int
@@ -58,13 +59,13 @@ class QueueSummary(Struct, frozen=True, kw_only=True):
     timed_minor: Minor
     blocked_minor: Minor
     is_restricted: bool
-    """Whether a restriction stops the payments, whatever the account's funds."""
+    """Whether a restriction stops the payments, regardless of the account's funds."""
     release_next: FundsNeeded
     release_all: FundsNeeded
 
 
 class CurvePoint(Struct, frozen=True, kw_only=True):
-    """A step of the balance. A netting pass is one step."""
+    """A point on the balance curve. A netting pass produces a single point."""
 
     time_ms: int
     balance_minor: Minor
@@ -98,7 +99,7 @@ class Liquidity(Struct, frozen=True, kw_only=True):
 
 
 class Shortfall(Struct, frozen=True, kw_only=True):
-    """An account whose due payments netting cannot settle."""
+    """An account with due payments that netting cannot settle."""
 
     account: Party
     payments: int
@@ -106,7 +107,7 @@ class Shortfall(Struct, frozen=True, kw_only=True):
     incoming_minor: Minor
     funds_minor: Minor
     short_minor: Minor
-    """Outgoing less incoming less funds, or 0 if the account only waits for others."""
+    """Outgoing payments minus incoming payments and funds; 0 if the account only awaits others."""
     oldest_ms: int
     is_restricted: bool
 
@@ -149,6 +150,6 @@ class BusinessCalendar(Struct, frozen=True, kw_only=True):
     date: str
     phase: PhaseName
     until_ms: int | None
-    """The last planned close, after which the asset settles around the clock."""
+    """The end of the last planned business day, after which the asset settles around the clock."""
     days: list[BusinessDay]
     as_of: AsOf
