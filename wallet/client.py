@@ -281,8 +281,7 @@ class Wallet(
                 transaction is final or has provably expired.
             keep: A callback that receives the signed transaction before it is sent. Store the
                 transaction: if the payment gets lost, `fetch_outcome` needs it to prove that the
-                    payment
-                was never ordered.
+                payment was never included in a block.
             allow_hold: If True, a payment that an AML rule would reject can be held for manual
                 review by the payer's bank instead, with its funds reserved. The hold expires after
                 `valid_for_s` seconds. With `allow_hold`, `valid_for_s` defaults to the network's
@@ -299,7 +298,7 @@ class Wallet(
             NotSent: An argument is invalid, or `id` was already used for a different payment, so
                 long ago that the ledger itself would no longer reject the reuse. Nothing was sent.
             Archived: `id` was used before, but its receipt is unavailable. Do not pay again.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -386,7 +385,7 @@ class Wallet(
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -437,7 +436,7 @@ class Wallet(
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -492,7 +491,7 @@ class Wallet(
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -581,7 +580,7 @@ class Wallet(
 
         If you omit the `transaction` argument, the call returns the transaction's current state
         without waiting. With `transaction`, the call polls until it gets a final receipt or a proof
-        that the transaction was never ordered and never can be (`Expired.absence`). The
+        that the transaction was not and cannot be included in a block (`Expired.absence`). The
         non-inclusion proof becomes available shortly after the transaction's deadline: within the
         genesis parameter `window_ms`, one minute by default.
 

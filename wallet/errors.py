@@ -172,9 +172,7 @@ class NotFound(WalletError):
 
 
 class Archived(WalletError):
-    """The transaction was, or may have been, ordered in a block that the responding nodes have
-    pruned.
-    """
+    """The transaction is, or may be, in a block that the responding nodes have pruned."""
 
     code = "BELOW_SNAPSHOT"
     hint = (
@@ -183,7 +181,7 @@ class Archived(WalletError):
 
 
 class NotAccepted(WalletError):
-    """The transaction was refused before ordering, so it has no receipt.
+    """The transaction was refused before it reached a block, so it has no receipt.
 
     If `reference` is set, the signed transaction was sent to validators. A malicious node can keep
     the signed bytes and submit them at any time until their deadline, so retry only with the id in

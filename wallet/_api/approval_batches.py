@@ -34,7 +34,7 @@ class ApprovalBatchesMixin(ApprovalsMixin):
         again: bool = False,
         new_payments: bool = False,
     ) -> ApprovalBatch:
-        """Sign the payments in a file, and list them for others to approve as one batch.
+        """Sign the payments in a file, and share them for others to approve as one batch.
 
         Args:
             name: The file's name, which approvers see.
@@ -99,14 +99,14 @@ class ApprovalBatchesMixin(ApprovalsMixin):
         The signatures are added atomically. Repeating the call never duplicates a payment.
 
         Args:
-            batch: The batch that the user has reviewed. Nothing else is signed.
+            batch: The batch that the user has reviewed. Only its approvals are signed.
             timeout_s: The maximum time to wait for the outcomes, in seconds.
 
         Returns:
             For each approval, the outcome or error that `approve` would produce.
 
         Raises:
-            NotAccepted: An approval has ended since it was fetched, or the key does not belong to
+            NotAccepted: An approval was closed after it was fetched, or the key does not belong to
                 the account. No signatures were added.
             Denied: The same user or key prepared this batch.
             DecisionUnknown: The signatures may have been added. Repeat the call.

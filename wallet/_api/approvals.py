@@ -59,7 +59,7 @@ class ApprovalsMixin(SubmissionMixin):
         return ApprovalsClient(self.books.endpoints, self.digester)
 
     async def prepare_approval(self, transaction: Transaction) -> ListedApproval:
-        """Sign a transaction of a multi-signature account, and list it for others to approve.
+        """Sign a transaction of a multi-signature account, and share it for others to approve.
 
         The transaction's deadline is extended to the network's maximum, normally a day from now. To
         make methods such as `pay` and `pay_request` prepare approvals instead of sending, set
@@ -133,7 +133,7 @@ class ApprovalsMixin(SubmissionMixin):
         return await self._approvals.fetch(approval_id)
 
     async def approve(self, approval: ListedApproval, *, timeout_s: float | None = None) -> Outcome:
-        """Sign an approval with the wallet's key, and submit it if it is then fully signed.
+        """Add the wallet's signature to an approval, and submit the transaction once fully signed.
 
         Approving again resends the same transaction, which takes effect at most once. For a payment
         from the ISO 20022 gateway, this call waits up to 30 seconds for the gateway to submit the

@@ -70,12 +70,13 @@ class AuthorizationsMixin(InstructionsMixin):
             amount: The maximum amount to capture, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
             until: When the authorization expires, or how long it lasts. The default is 7 days and
-                the maximum is 30 days. A retry with the same `id` does not extend it.
+                the maximum is 30 days. Retrying with the same `id` does not extend the
+                authorization.
             capturer: The account that can capture or void the authorization, such as an escrow
                 agent. Defaults to the payee.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
-                transaction is ordered or has provably expired.
+                transaction is in a block or has provably expired.
 
         Returns:
             `Interim` with `reserved` and `is_authorized` set if the funds are reserved. This
@@ -85,7 +86,7 @@ class AuthorizationsMixin(InstructionsMixin):
 
         Raises:
             NotSent: An argument is invalid.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The funds may still be reserved. Repeat the call with the same `id`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -141,7 +142,7 @@ class AuthorizationsMixin(InstructionsMixin):
             NotSent: An argument is invalid, or `amount` exceeds the authorized amount
                 (CAPTURE_TOO_LARGE).
             NotFound: The payment request has no open or captured authorization.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The capture may still settle. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -175,8 +176,9 @@ class AuthorizationsMixin(InstructionsMixin):
         """Void an authorization without capturing it. The reserved funds return to the payer.
 
         If you repeat the call, from any machine, it returns the first result with `settled_before`
-        set. This applies even if the payment request has since been authorized again. To void the
-        new authorization, pass its entry from `authorizations`, or pass a new `id`.
+        set. The first result is returned even if the payment request has since been authorized
+        again. To void the new authorization, pass its entry from `authorizations`, or pass a new
+        `id`.
 
         Args:
             authorization: The authorization, as for `capture`.
@@ -185,7 +187,7 @@ class AuthorizationsMixin(InstructionsMixin):
                 transaction is final or has provably expired.
 
         Returns:
-            The outcome of the void, which is a separate transaction. `Settled` means that the
+            The outcome of the transaction that voids the authorization. `Settled` means that the
             authorization has ended. That outcome is truthy, but its `paid` is False. `Rejected`
             with ALREADY_CAPTURED means that the authorization was paid.
 
@@ -193,7 +195,7 @@ class AuthorizationsMixin(InstructionsMixin):
             NotSent: An argument is invalid. Nothing was sent.
             NotFound: The payment request has no open or captured authorization, and this call is
                 not a retry.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The void may still take effect. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.

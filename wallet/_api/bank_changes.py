@@ -96,7 +96,7 @@ class BankChangesMixin(SubmissionMixin):
         Args:
             bank: The bank's name or id.
             action: What to do. For an admission, use `plan_admission`.
-            keys: The new root keys, to propose, endorse or complete a recovery.
+            keys: The new root keys. Used when you propose, endorse or complete a recovery.
             threshold: How many of `keys` must sign.
             endorser: The account to appoint as the bank's endorser, or None to remove it.
             id: The idempotency key, as in `pay`. Random by default.
@@ -194,7 +194,7 @@ class BankChangesMixin(SubmissionMixin):
 
         Raises:
             NotSent: See `plan_admission`. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         return await self._submit_change(await self.plan_admission(bank, id=id), id, timeout_s)
@@ -219,7 +219,7 @@ class BankChangesMixin(SubmissionMixin):
         Raises:
             NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
                 sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(bank, BankAction.SUSPEND, id=id)
@@ -245,7 +245,7 @@ class BankChangesMixin(SubmissionMixin):
         Raises:
             NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
                 sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(bank, BankAction.REINSTATE, id=id)
@@ -275,7 +275,7 @@ class BankChangesMixin(SubmissionMixin):
         Raises:
             NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
                 sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         action = BankAction.COMPLETE_LEAVING if final else BankAction.START_LEAVING
@@ -289,7 +289,7 @@ class BankChangesMixin(SubmissionMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Cancel a bank's departure, so that it can be paid again. The governor must sign.
+        """Cancel a bank's departure, so that it can receive payments again. The governor must sign.
 
         Args:
             bank: The bank's name or id.
@@ -302,7 +302,7 @@ class BankChangesMixin(SubmissionMixin):
         Raises:
             NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
                 sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(bank, BankAction.CANCEL_LEAVING, id=id)
@@ -331,7 +331,7 @@ class BankChangesMixin(SubmissionMixin):
 
         Raises:
             NotSent: See `plan_asset_change`. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_asset_change(asset, issuer=issuer, supply_cap=supply_cap, id=id)

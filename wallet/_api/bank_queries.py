@@ -39,8 +39,8 @@ class BankQueriesMixin(WalletBase):
             name_or_id: The bank's participant id, or its name in any letter case.
 
         Returns:
-            The bank, or None if the network has no such bank. For its current status, call
-            `learn_banks` first.
+            The bank, or None if the network has no such bank. To get the bank's current status,
+            call `learn_banks` first.
 
         Raises:
             Denied: The token is invalid or may not read this data.

@@ -31,7 +31,7 @@ class BankStandingMixin(QueriesMixin):
     """The banks as last read to explain a decline, and the height at which they were proven."""
 
     async def list_bank_standings(self) -> tuple[BankStanding, ...]:
-        """Return the status and root key recovery of every bank, verified by proofs.
+        """Return every bank's status and the state of its root key recovery, verified by proofs.
 
         Returns:
             One entry per current or former bank, sorted by id.

@@ -107,7 +107,7 @@ class CalendarsMixin(GovernanceMixin):
             reason STALE means that the calendar has changed since it was planned.
 
         Raises:
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Repeat the call.
         """
         return await self._sign_and_send(planned, timeout_s, has_explicit_id=True)
@@ -171,7 +171,7 @@ class CalendarsMixin(GovernanceMixin):
         )
 
     async def extend_day(self, planned: ExtendDay, *, timeout_s: float | None = None) -> Outcome:
-        """Sign and submit an extension that its cosigner has endorsed.
+        """Sign and submit a business day extension that the cosigner has approved with `endorse`.
 
         Args:
             planned: The result of `plan_extension`.
@@ -182,7 +182,7 @@ class CalendarsMixin(GovernanceMixin):
 
         Raises:
             NotSent: The endorsement is missing. Nothing was sent, and the id is still unused.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Repeat the call.
         """
         await self.check_endorsement(planned)

@@ -44,7 +44,8 @@ class ControlQueriesMixin(GovernanceMixin):
             account: The account to query. Only root accounts start with a public seed.
 
         Returns:
-            True if the account's current seed is in the genesis file or in its bank's admission.
+            True if the account's current seed is in the genesis file or in the transaction that
+            admitted its bank.
 
         Raises:
             NotSent: `account` is malformed.
@@ -98,7 +99,7 @@ class ControlQueriesMixin(GovernanceMixin):
             days: The number of past days to replay, from 1 to 92.
 
         Returns:
-            The totals by result, and the first payments that would be affected.
+            The payment totals for each result, and the first payments that would be affected.
 
         Raises:
             NotSent: The change has no limit rows, basic limits or tiers.

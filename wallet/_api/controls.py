@@ -64,10 +64,10 @@ class ControlsMixin(GovernanceMixin):
         Args:
             holder: The account to restrict.
             flags: The `RestrictionFlag` values to add.
-            amount: For BLOCK_AMOUNT, the amount to block. It replaces the amount that the same
-                reference or order blocks in this asset.
+            amount: For BLOCK_AMOUNT, the amount to block. This replaces any amount of this asset
+                that is already blocked under the same `reference` or `order`.
             asset: For BLOCK_AMOUNT, the asset code.
-            customer: Whether to restrict all accounts of the holder's customer.
+            customer: Whether to restrict all accounts that belong to the same customer.
             reference: A 32-byte value that identifies this restriction within the bank.
             order: For the freeze authority, the SHA-256 hash of the legal order.
             id: The idempotency key, as in `pay`. Random by default.
@@ -78,7 +78,7 @@ class ControlsMixin(GovernanceMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         await self._ensure_asset_known(asset)
@@ -115,10 +115,10 @@ class ControlsMixin(GovernanceMixin):
             holder: The restricted account.
             flags: The `RestrictionFlag` values to lift. Defaults to all of them. Lifting
                 BLOCK_AMOUNT unblocks the amounts in all assets.
-            customer: Whether the restriction is on the holder's customer.
+            customer: Whether the restriction applies to the customer who owns the account.
             reference: The reference of the bank's restriction. For a screening hit, this is the
                 digest of the declined payment.
-            order: For the freeze authority, the hash of the order to lift.
+            order: For the freeze authority, the hash of the legal order to lift.
             id: The idempotency key, as in `pay`. Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
@@ -128,7 +128,7 @@ class ControlsMixin(GovernanceMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         with convert_refusals():
@@ -169,7 +169,7 @@ class ControlsMixin(GovernanceMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         with convert_refusals():
@@ -207,7 +207,7 @@ class ControlsMixin(GovernanceMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         with convert_refusals():
@@ -250,7 +250,8 @@ class ControlsMixin(GovernanceMixin):
             order: For the freeze authority, the hash of the order that covers the amount.
             cosigner: A second reviewer at the sender's institution or, with `order`, the governor.
             id: The idempotency key, as in `pay`. Random by default.
-            valid_for_s: The number of seconds within which the seizure must be ordered.
+            valid_for_s: The number of seconds after which the seizure expires if it has not been
+                included in a block.
 
         Returns:
             The unsigned transaction.
@@ -276,7 +277,7 @@ class ControlsMixin(GovernanceMixin):
             )
 
     async def seize(self, planned: Seize, *, timeout_s: float | None = None) -> Outcome:
-        """Sign and submit a seizure that its cosigner has endorsed.
+        """Sign and submit a seizure that the cosigner has approved with `endorse`.
 
         Args:
             planned: The result of `plan_seizure`.
@@ -287,7 +288,7 @@ class ControlsMixin(GovernanceMixin):
 
         Raises:
             NotSent: The endorsement is missing. Nothing was sent, and the id is still unused.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         await self.check_endorsement(planned)
@@ -299,7 +300,7 @@ class ControlsMixin(GovernanceMixin):
         *,
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Endorse a change of limits as its author, or a seizure or extension as its cosigner.
+        """Approve a limit change as the limit author, or a seizure or day extension as a cosigner.
 
         The endorsement covers exactly this transaction, including its id and deadline, and cannot
         be withdrawn. A different account with different keys must then sign and send the
@@ -315,7 +316,7 @@ class ControlsMixin(GovernanceMixin):
 
         Raises:
             NotSent: The wallet's account is the transaction's sender, or the digest is malformed.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The endorsement may still settle. Pass the error to `fetch_outcome`.
         """
         target = what.transaction if isinstance(what, PlannedChange) else what
@@ -363,7 +364,7 @@ class ControlsMixin(GovernanceMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         if role not in control_builder.BANK_ROLES:

@@ -73,11 +73,12 @@ class DealsMixin(InstructionsMixin):
         one of the terms, so a retry must use the same deadline.
 
         Args:
-            deal: The terms, or their text. Check them first if the counterparty wrote them.
+            deal: The terms, or their text. If the counterparty wrote the terms, review them first.
             again: Commit even though the same terms were cancelled earlier. By default, the call
-                returns the earlier cancellation, so that a late retry cannot undo it.
+                returns the earlier cancellation, so that a late retry cannot reinstate a cancelled
+                deal.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
-                transaction is ordered or has provably expired.
+                transaction is in a block or has provably expired.
 
         Returns:
             `Settled` if all legs have settled. `Interim` if the counterparty has yet to commit;
@@ -89,7 +90,7 @@ class DealsMixin(InstructionsMixin):
                 or settled deal with the same name but different terms.
             Archived: This account has committed or settled a deal with this name, but no server has
                 the receipt. Do not commit it again under a new name.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The deal may still settle. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached, or the deadline has passed and no server can
@@ -127,8 +128,8 @@ class DealsMixin(InstructionsMixin):
 
         Args:
             deal: The terms, or their text. If you have tried to commit to these exact terms, the
-                call refers to that attempt, even if it has ended. Otherwise only the name and the
-                payers must match.
+                call refers to that attempt, even if it has ended. Otherwise, only the deal's name
+                and payers have to match.
             again: Cancel the current commitment under this name, even though these terms were
                 cancelled or have ended in another way.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
@@ -136,14 +137,14 @@ class DealsMixin(InstructionsMixin):
 
         Returns:
             The outcome of the cancellation, which is a separate transaction. `Settled` means that
-            your side was withdrawn. `Rejected` with NOT_PENDING means that it was no longer
-            pending: check `deal_status`, because the deal may have settled.
+            your side was withdrawn. `Rejected` with NOT_PENDING means that your side was no longer
+            pending. Check `deal_status`, because the deal may have settled.
 
         Raises:
             NotSent: The terms are invalid. Nothing was sent.
             NotFound: This account has not committed to the deal.
             Archived: The deal has settled or is committed, but no server has the receipt.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The cancellation may still take effect. Repeat the call.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached, or no server can tell whether this account is

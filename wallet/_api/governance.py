@@ -190,7 +190,7 @@ class GovernanceMixin(SubmissionMixin):
             BadFile: The change file cannot be read.
             NotSent: An argument is invalid, or the limit author has not endorsed the change (see
                 `endorse`). Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -210,7 +210,7 @@ class GovernanceMixin(SubmissionMixin):
 
         A rejection with ENDORSEMENT_MISSING would consume the transaction's id, so `apply_change`
         and `seize` call this method first. If the token cannot read the endorser's transactions,
-        only the ledger performs the check.
+        the wallet skips the check and leaves it to the ledger.
 
         Args:
             transaction: The transaction. See `needs_cosigner` for a seizure or extension.
@@ -243,9 +243,9 @@ class GovernanceMixin(SubmissionMixin):
     async def needs_cosigner(self, transaction: Seize | ExtendDay) -> bool:
         """Return whether a seizure or extension needs a cosigner in addition to its sender's keys.
 
-        Two keys can replace a cosigner only if the sender is a root account acting at its own bank,
-        the governor, or the freeze authority. The freeze authority must use the keys that it had
-        when the governor appointed it.
+        Two of the sender's keys are sufficient without a cosigner only if the sender is a root
+        account acting at its own bank, the governor, or the freeze authority. The freeze authority
+        must use the keys that it had when the governor appointed it.
 
         Args:
             transaction: The transaction, signed or not.
@@ -308,7 +308,7 @@ class GovernanceMixin(SubmissionMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.

@@ -253,7 +253,7 @@ class HoldsMixin(InstructionsMixin):
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
                 block yet, or it was sent without `allow_hold`.
             NotFound: The payment is unknown.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -286,7 +286,7 @@ class HoldsMixin(InstructionsMixin):
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
                 block yet, or it was sent without `allow_hold`.
             NotFound: The payment is unknown.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -320,7 +320,7 @@ class HoldsMixin(InstructionsMixin):
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
                 block yet, or it was sent without `allow_hold`.
             NotFound: The payment is unknown.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -357,7 +357,7 @@ class HoldsMixin(InstructionsMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -416,12 +416,12 @@ class HoldsMixin(InstructionsMixin):
             subject: The kind of attestation.
             value: The attested value, such as a score in basis points.
             basis: The hash of the source of the attested value, such as the fraud model that
-                produced a score. Replace 16 of its bytes with random ones, or the payer can infer
-                the value from a state proof.
-            valid_for_s: The number of seconds for which the attestation is valid. It cannot be
-                renewed. Use a few minutes if a missing attestation blocks the payment. Otherwise,
-                keep the attestation valid until the payment's deadline. The default is slightly
-                less than the network's maximum validity.
+                produced a score. Replace 16 bytes of the hash with a random salt. Otherwise, the
+                payer can infer the attested value from a state proof.
+            valid_for_s: The number of seconds for which the attestation is valid. An attestation
+                cannot be renewed. Use a few minutes if a missing attestation blocks the payment.
+                Otherwise, keep the attestation valid until the payment's deadline. The default is
+                slightly less than the network's maximum validity.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -432,7 +432,7 @@ class HoldsMixin(InstructionsMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.

@@ -72,7 +72,7 @@ class InstructionsMixin(SubmissionMixin):
 
         Raises:
             NotSent: An argument is invalid.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -103,7 +103,7 @@ class InstructionsMixin(SubmissionMixin):
 
         Raises:
             NotSent: An argument is invalid.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.

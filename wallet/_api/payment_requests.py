@@ -317,9 +317,9 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """Verify a payment request and pay it. The request is paid at most once, even if the call
         is repeated later or from another process.
 
-        If the payment is rejected, calling this method again makes a new attempt. The same applies
-        if the payment expired. If the payee voided the payment or the payer cancelled it, the call
-        returns that rejection and reserves nothing, unless you pass `again`.
+        If the payment is rejected, calling this method again makes a new attempt. You can also
+        retry this way if the payment expired. If the payee voided the payment or the payer
+        cancelled it, the call returns that rejection and reserves nothing, unless you pass `again`.
 
         Args:
             request: The payment request, or its text.
@@ -344,7 +344,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             NotSent: The request is invalid or has expired, or an argument is invalid. Nothing was
                 sent.
             Held: An earlier attempt is held for manual review, and `allow_hold` is False.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -427,7 +427,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 gives.
             Untrusted: The books service reported a payment that no receipt proves.
             Held: The same refund is already held for manual review, and `allow_hold` is False.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -499,7 +499,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
         The cancellation is recorded on the ledger. Repeating the call has no effect. A payer who
         still has the request's text can still send a payment. If that payment settles after the
-        cancellation, it gets the verdict `TOO_LATE` and does not count, so refund it.
+        cancellation, it gets the verdict `TOO_LATE` and does not count towards the request. Refund
+        the late payment.
 
         Args:
             request: A payment request that belongs to this account, or the request's text.

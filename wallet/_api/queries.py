@@ -144,7 +144,7 @@ class QueriesMixin(BankQueriesMixin):
             before: A paging cursor: return only entries before this `Entry.cursor`.
             after: A paging cursor: return only entries after this `Entry.cursor`.
             asset: Return only entries in this asset.
-            counterparty: Return only payments with this account, or with the bank of this name.
+            counterparty: Return only payments to or from this account or named bank.
             since: The start of the period, as a date such as "2026-12-24" or a time. A date without
                 a time is interpreted in the network's time zone.
             until: The end of the period, as a date or a time.
@@ -430,7 +430,7 @@ class QueriesMixin(BankQueriesMixin):
         return replace(network, level=status.level)
 
     async def list_outdated_clients(self, level: int) -> OutdatedClients:
-        """List recent clients of the nodes and books service that may not support a level.
+        """List recent clients of the nodes and books service that may not support a protocol level.
 
         With a bank's token, the list has only that bank's clients. The governor sees all clients.
 

@@ -84,7 +84,7 @@ class QueuesMixin(InstructionsMixin):
                 outcome, and does not change its priority or times. Random by default.
             payload_root: A commitment to off-ledger details, as in `pay`.
             wait: The state to wait for: "received", "accepted" or "ordered". To wait for a queued
-                payment to end, call `wait_for_outcome`.
+                payment's final outcome, call `wait_for_outcome`.
             timeout_s: The maximum time to wait, in seconds.
             keep: Called with the signed transaction before it is sent.
 
@@ -95,7 +95,7 @@ class QueuesMixin(InstructionsMixin):
 
         Raises:
             NotSent: An argument is invalid.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -183,7 +183,7 @@ class QueuesMixin(InstructionsMixin):
         Raises:
             NotSent: The payment was not sent with `queue_payment`.
             NotFound: The payment is unknown.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The cancellation may still take effect. Repeat the call.
         """
         pending_key = await self._fetch_queued_key(payment)

@@ -90,12 +90,12 @@ class ReservedFundsMixin(SubmissionMixin):
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            The outcome of the recall. The reason NOT_PENDING means that the payment has ended, or
-            that no freeze order from the wallet's account covers the payment's funds.
+            The outcome of the recall. The reason NOT_PENDING means that the payment is already
+            final, or that no freeze order from the wallet's account covers the payment's funds.
 
         Raises:
             NotSent: The payment is not pending.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         await self._require_instruction_support("recalling a payment", RECALL_LEVEL)

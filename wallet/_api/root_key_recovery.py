@@ -61,7 +61,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         Raises:
             NotSent: An argument is invalid, or the wallet's account is not the governor. Nothing
                 was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(
@@ -89,7 +89,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         Raises:
             NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
                 sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(bank, BankAction.WITHDRAW_PROPOSAL, id=id)
@@ -117,7 +117,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
 
         Raises:
             NotSent: The wallet's account is not a bank's root account. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         action = BankAction.WITHDRAW_OBJECTION if withdraw else BankAction.OBJECT
@@ -148,7 +148,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
 
         Raises:
             NotSent: `endorser` is malformed, or the wallet's account is not a root account.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         own_bank = await self._find_own_bank()
@@ -166,7 +166,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Override a suspended bank's objection to a root key recovery. Its endorser must sign.
+        """Override a suspended bank's objection to a root key recovery, as that bank's endorser.
 
         Args:
             bank: The bank's name or id.
@@ -181,7 +181,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         draft = await self.plan_bank_change(
@@ -211,7 +211,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         Raises:
             NotSent: No proposal is open, or the wallet's account is not the governor. Nothing was
                 sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
         bank_id = self._resolve_bank(bank, await self._fetch_bank_entries())
@@ -233,7 +233,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         return await self._submit_change(draft, id, timeout_s)
 
     async def bank_grants(self, bank: str | int) -> BankGrants:
-        """Return the holders of a bank's roles and its reviewers, from verified records.
+        """Return a bank's role holders and reviewers, from verified records.
 
         Args:
             bank: The bank's name or id.
@@ -279,7 +279,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         Raises:
             NotSent: The bank is unknown, or the network's protocol level is too low.
             Denied: The token does not belong to the bank.
-            NotAccepted: The validators refused a transaction before ordering it.
+            NotAccepted: The validators refused to include a transaction in a block.
             OutcomeUnknown: A transaction may still settle. Call the method again.
         """
         bank_id = self._resolve_bank(bank, await self._fetch_bank_entries())

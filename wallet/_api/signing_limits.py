@@ -47,7 +47,8 @@ class SigningLimitsMixin(QueriesMixin):
 
         Args:
             limits: The amounts per payment and per 24 hours by asset code, such as
-                `{"USD": ("1000", "5000")}`. An asset that is not listed has no allowance.
+                `{"USD": ("1000", "5000")}`. Payments in unlisted assets need the full signature
+                threshold.
             id: The idempotency key, as in `pay`. Random by default.
 
         Returns:

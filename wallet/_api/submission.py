@@ -87,7 +87,7 @@ class SubmissionMixin(SigningLimitsMixin):
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -174,7 +174,7 @@ class SubmissionMixin(SigningLimitsMixin):
                 itself would no longer reject the reuse. Nothing was sent.
             Archived: The id was used by an earlier transaction, but that transaction's receipt is
                 unavailable. Do not pay again.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
@@ -211,12 +211,12 @@ class SubmissionMixin(SigningLimitsMixin):
             wait: The state to wait for: "received", "accepted", "ordered" or "final".
 
         Returns:
-            The transaction's outcome or, if a concurrent identical payment was ordered first, that
-            payment's outcome.
+            The transaction's outcome or, if an identical concurrent payment was included in a block
+            first, that payment's outcome.
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
-            NotAccepted: The validators refused the transaction before ordering it.
+            NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
             Denied: The token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.

@@ -64,20 +64,20 @@ BOUND_DESCRIPTIONS: Final[Mapping[Bound, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class RuleUsage:
-    """A limit row that applies to an account, as one node reports it without proof.
+    """An AML rule (limit row) that applies to an account, as reported by one node without proof.
 
     Attributes:
         asset: The asset code.
-        source: Who set the row: "network", "bank", or "account" for this account alone.
+        source: The rule's scope: "network", "bank", or "account" for this account alone.
         measure: The measure's name, such as "sent_amount".
         unit: The unit of the quantities: the asset code, "%", or empty for a count.
         period: "payment", "hour", "day", "week" or "month".
-        per_customer: Whether all accounts of the customer count together.
+        per_customer: Whether the limit applies to all of a customer's accounts combined.
         threshold: The limit.
         action: "report", "hold" or "reject".
-        visible: Whether the row may be shown to the customer. Never disclose a hidden row.
-        used: The total or balance so far. None for a measure that a service attests to.
-        headroom: How much more the row allows before its action applies.
+        visible: Whether the rule may be shown to the customer. Never disclose a hidden rule.
+        used: The total or balance so far. None for an attested value, such as a fraud score.
+        headroom: The amount remaining before the rule's action is triggered.
         counted_since_ms: When counting began; earlier payments are not included. None if the row
             has no counter, and for a token that is bound to accounts.
     """
@@ -131,12 +131,12 @@ class AssetLimit:
     and queued payments.
     """
     asks_up_to: Decimal | None
-    """The amount up to which a holdable payment that exceeds the limits is held for review. None if
-    such payments are rejected.
+    """The largest over-limit payment that can be held for review, or None if over-limit payments
+    are always rejected.
     """
     more_at_ms: int | None
     """When part of the 24-hour limit next becomes available again, in Unix milliseconds. None if
-    nothing counts towards it.
+    the limit is entirely unused.
     """
 
     def __str__(self) -> str:
@@ -165,7 +165,7 @@ class Limits:
     verifiable files.
     """
     rules: tuple[RuleUsage, ...] = ()
-    """The limit rows. An account-bound token gets only the rows that are visible to customers."""
+    """The AML rules. A token bound to accounts gets only the rules visible to customers."""
 
     __repr__ = format_repr
 

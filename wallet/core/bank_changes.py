@@ -85,7 +85,7 @@ class BankStanding:
     is_leaving: bool
     """Whether a departure is under way. If the bank is also suspended, `status` is "suspended"."""
     status_height: int
-    """The block of the last change of status, or 0 if there was none."""
+    """The height of the block in which the status last changed, or 0 if it has never changed."""
     admitted_height: int
     """The block that admitted the bank, or 0 for a founding bank."""
     proposal: KeyProposal | None

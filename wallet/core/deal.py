@@ -49,7 +49,7 @@ LegTerms: TypeAlias = tuple[AccountId | str, AccountId | str, Decimal | str, str
 
 
 class DealLeg(NamedTuple):
-    """One movement of money or securities within a deal."""
+    """One transfer of money or securities within a deal."""
 
     payer: AccountId
     payee: AccountId
@@ -97,7 +97,7 @@ class Deal:
             name: A reference that both sides use, such as a trade id. The ledger stores only its
                 hash, as it does for a payment id.
             legs: 2 to 16 tuples of (payer, payee, amount, asset), in any order. Exactly two
-                accounts must be payers. Other accounts can receive funds, such as a fee.
+                accounts must be payers. Other accounts can be payees, for example to collect a fee.
             settle_by: The time by which both sides must have committed. It can be up to 30 days
                 after the first commitment. A naive `datetime` is in the local time zone.
 

@@ -25,7 +25,7 @@ class DealState(StrEnum):
     AWAITING_YOU = "awaiting you"
     """The counterparty has committed to these terms. The deal settles when you commit."""
     AWAITING_COUNTERPARTY = "awaiting counterparty"
-    """You have committed to these terms, and your legs are reserved."""
+    """You have committed to these terms, and your funds are reserved."""
     MISMATCHED = "mismatched"
     """A deal with this name is committed or settled, but with different terms."""
     SETTLED = "settled"
@@ -78,7 +78,7 @@ class DealStatus:
 
     @property
     def paid(self) -> bool:
-        """Whether all legs of these terms have settled."""
+        """Whether the deal has settled in full on these terms."""
         return bool(self.state)
 
     @property

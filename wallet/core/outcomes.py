@@ -285,7 +285,7 @@ class Settled(Proven, _NotInterim):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Rejected(Proven, _NotSettled, _NotInterim):
-    """Final outcome: the transaction was ordered and the ledger rejected it. No money moved, and
+    """Final outcome: the transaction is in a block, but the ledger rejected it. No money moved, and
     the id cannot be reused.
 
     Attributes:
@@ -324,7 +324,7 @@ class DeadlineEvidence:
     """
 
     certified_time_ms: int
-    """Time of a certified block that is later than `valid_until_ms`. No later block can order the
+    """Time of a certified block that is later than `valid_until_ms`. No later block can include the
     transaction.
     """
     height: int
@@ -341,10 +341,10 @@ class Expired(Proven, _NotSettled, _NotInterim):
     Attributes:
         reference: The transaction's identifiers.
         receipt: The verified receipt, or None if the deadline passed before the transaction was
-            ordered.
-        evidence: Reports that the transaction was never ordered, from enough nodes (f+1) that at
-            least one is honest. These node reports are the only evidence of expiry until the proof
-            that the transaction is in no block (`absence`) is available.
+            included in a block.
+        evidence: Reports from f+1 nodes, at least one of which is honest, that the transaction is
+            not in any block. These reports are the only evidence of expiry until the non-inclusion
+            proof (`absence`) is available.
         findings: The results of the AML rules.
         request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
     """
@@ -354,8 +354,8 @@ class Expired(Proven, _NotSettled, _NotInterim):
     evidence: DeadlineEvidence | None
     findings: tuple[RuleFinding, ...] = ()
     absence: NonInclusionProof | None = None
-    """The verified non-inclusion proof, which shows any third party that the transaction was never
-    ordered and never can be.
+    """The verified non-inclusion proof, which shows any third party that the transaction was not
+    and cannot be included in a block.
     """
     exponents: Mapping[str, int] | None = field(default=None, repr=False)
     request_id: str = field(default="", repr=False)
@@ -379,7 +379,7 @@ class Expired(Proven, _NotSettled, _NotInterim):
     @property
     def reason(self) -> RejectReason:
         """Which deadline passed: the reason in the receipt, or PAST_DEADLINE if the transaction was
-        never ordered.
+        never included in a block.
         """
         recorded = None if self.receipt is None else reason_from_number(self.receipt.outcome.reason)
         return recorded or RejectReason.PAST_DEADLINE
@@ -402,7 +402,7 @@ class Received(_NotSettled, _NotInterim):
 
 @dataclass(frozen=True, slots=True)
 class Accepted(_NotSettled, _NotInterim):
-    """Non-final outcome: enough validators (f+1) to include an honest one have signed that they
+    """Non-final outcome: f+1 validators, at least one of which is honest, have confirmed that they
     stored the transaction durably. The signatures have been verified.
 
     Attributes:
@@ -434,7 +434,7 @@ class Pending(_NotSettled, _NotInterim):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Interim(Proven, _NotSettled):
-    """Non-final outcome: the payment was ordered, and is waiting for funds, for manual review, for
+    """Non-final outcome: the payment is in a block and is waiting for funds, for manual review, for
     its capture or for the other side of a deal. Query again with `fetch_outcome`.
 
     Attributes:

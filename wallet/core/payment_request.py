@@ -102,7 +102,7 @@ class RequestVerdict(StrEnum):
     TOO_MUCH = "too much"
     TOO_LATE = "too late"
     PAID_TWICE = "paid twice"
-    """An earlier payment has already paid the request. Refund this one."""
+    """An earlier payment has already paid the request. Refund the duplicate payment."""
     WRONG_ASSET = "wrong asset"
     ANOTHER = "another request"
     NOT_SETTLED = "not settled"
@@ -110,8 +110,8 @@ class RequestVerdict(StrEnum):
     WRONG_SPLIT = "wrong split"
     """The payment does not pay every share of the request's split."""
     NEEDS_RECEIPT = "needs receipt"
-    """Only the receipt shows a payment's other legs or its authorized amount. Fetch the entry with
-    `receipts=True`.
+    """The receipt is required to check the payment's other legs or authorized amount. Fetch the
+    entry with `receipts=True`.
     """
 
     def __bool__(self) -> bool:
@@ -120,7 +120,7 @@ class RequestVerdict(StrEnum):
 
     @property
     def paid(self) -> bool:
-        """Whether the payment pays the request. True for `PAID` only."""
+        """Whether the payment satisfies the request. True for `PAID` only."""
         return bool(self)
 
 
@@ -163,7 +163,7 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
     until_s: TimeS
     """Expiry time in Unix seconds. The ledger enforces it as the payment's settlement deadline."""
     secret: Bytes16
-    """Random bytes that keep the commitment from revealing the reference."""
+    """A random salt that prevents anyone from guessing the reference from the commitment."""
     reference: Annotated[str, Meta(min_length=1, max_length=REFERENCE_LENGTH_MAX)]
     """The payee's reference, such as an order number. It is visible to the payer."""
 

@@ -21,7 +21,7 @@ class Signed:
     Attributes:
         raw: The bytes that are sent to nodes.
         reference: The transaction's identifiers.
-        valid_until_ms: The deadline for ordering, in Unix milliseconds.
+        valid_until_ms: The deadline for inclusion in a block, in Unix milliseconds.
     """
 
     raw: bytes

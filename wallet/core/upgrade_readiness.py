@@ -168,8 +168,8 @@ class Readiness:
 
     @property
     def until_ms(self) -> int:
-        """Deadline by which the upgrade must be ordered, in Unix milliseconds. 0 if no validator is
-        ready.
+        """The deadline for including the upgrade in a block, in Unix milliseconds, or 0 if no
+        validator is ready.
         """
         return min((signature.until_ms for signature in self.ready), default=0)
 

@@ -76,7 +76,7 @@ class ListedApproval:
             collected.
         threshold: The number of signatures required.
         missing: The number of signatures still required.
-        history: The steps so far, oldest first.
+        history: The actions taken on this approval, oldest first.
         payee_credential: For a payment request, the credential to submit with the transaction.
         reference_text: The text whose hash is the transaction's id, if it is known.
         message: The ISO 20022 message to which a gateway payment's transaction commits.
@@ -128,12 +128,12 @@ class ApprovalBatch:
 
 
 class ApprovalPending(OutcomeUnknown):
-    """The transaction awaits another person's approval, and may still settle."""
+    """The transaction is waiting for another person's approval and may still settle."""
 
     code = "APPROVAL_PENDING"
 
     approval: ListedApproval
-    """The approval as the books service lists it."""
+    """The pending approval, as reported by the books service."""
 
     def __init__(self, approval: ListedApproval) -> None:
         listed_id = approval.batch if approval.file_name and approval.batch else approval.id

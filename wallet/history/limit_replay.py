@@ -24,7 +24,8 @@ MinorText = Annotated[str, Meta(pattern=r"\A[0-9]{1,40}\Z")]
 class ReplayTotal(Struct, frozen=True):
     """The payments in one asset whose result changes from `before` to `after`.
 
-    Both are "ALLOW", "REPORT", "HOLD" or "REJECT": the results under the current and proposed rows.
+    Both are "ALLOW", "REPORT", "HOLD" or "REJECT": the results under the current and proposed
+    rules.
     """
 
     asset: AssetCode
@@ -35,7 +36,7 @@ class ReplayTotal(Struct, frozen=True):
 
 
 class ReplayDifference(Struct, frozen=True):
-    """One past payment that the proposed rows would have treated differently."""
+    """One past payment that the proposed AML rules would have treated differently."""
 
     place: str
     time_ms: Annotated[int, Meta(ge=0, lt=2**47)]
@@ -49,7 +50,7 @@ class ReplayDifference(Struct, frozen=True):
 
 
 class ReplayOmission(Struct, frozen=True):
-    """The number of payments for which the replay skipped the rows of one measure."""
+    """The number of payments for which the replay skipped the AML rules for one measure."""
 
     measure: str
     payments: int

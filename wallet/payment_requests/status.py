@@ -31,7 +31,7 @@ class RequestState(StrEnum):
     OPEN = "open"
     """The request is unpaid and can still be paid."""
     PROCESSING = "processing"
-    """A payment is ordered but not final. Do not ship or cancel the order yet."""
+    """A payment is in a block but is not final. Do not ship or cancel the order yet."""
     PAID = "paid"
     """The request is paid and has not been fully refunded."""
     REFUNDING = "refunding"

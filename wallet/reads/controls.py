@@ -34,7 +34,7 @@ class AccountControls:
         account: The account id.
         height: The height of the block.
         own: The account's restrictions, limit sets and findings on incoming payments.
-        customer: The accounts and restrictions of its customer, or None if it is not linked.
+        customer: The linked customer's accounts and restrictions, or None if there is no link.
         proof: The verified proof.
     """
 

@@ -114,10 +114,11 @@ class Balance:
     pending: int = 0
     """The number of the account's payments that are held, authorized or awaiting a counterparty."""
     reserved: Mapping[str, Decimal] = field(default_factory=dict)
-    """The funds reserved for pending payments, by asset. They are not included in `amounts`.
+    """The funds reserved for pending payments, by asset. Reserved funds are not included in
+    `amounts`.
 
     A node reports this without proof, and possibly as of a slightly later block. The value excludes
-    payments that were held before the network had limit rows.
+    payments that were held before the network supported limit rows.
     """
 
     __repr__ = format_repr

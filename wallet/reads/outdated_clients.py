@@ -41,7 +41,7 @@ class OutdatedClients:
 
     Attributes:
         level: The protocol level.
-        clients: The clients, by bank and subject.
+        clients: The clients, sorted by bank and subject.
         since_ms: The start of the period that all responding servers have records for, or None if
             no server responded.
         gaps: One message for each server whose clients may be missing from the list.
