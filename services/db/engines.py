@@ -15,7 +15,7 @@ from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 from sqlalchemy.util.concurrency import await_only
 
 from tallystick.services.db.postgres_hosts import connect
-from tallystick.services.db.postgres_options import parse_url_options
+from tallystick.services.db.postgres_options import CONNECT_S, parse_url_options
 from tallystick.services.db.session_monitor import get_session_monitor
 
 
@@ -87,6 +87,13 @@ def create_postgres_engine(
 
     async def open_connection(*_: object, **__: object) -> Any:
         connection = await connect(url, target, dict(settings))
+        try:
+            # Until a table is analyzed, a cheap query can look costly enough to be compiled, which
+            # takes up to a second. PgBouncer would refuse this as a startup parameter.
+            await connection.execute("SET jit = off", timeout=CONNECT_S)
+        except BaseException:
+            connection.terminate()
+            raise
         if target == "read-write":
             await get_session_monitor(url).add(connection)
         return connection

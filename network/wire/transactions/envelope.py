@@ -63,7 +63,7 @@ class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
     id: IdBytes
     """The idempotency key, chosen by the sender and unique per account."""
     valid_until_ms: TimeMs
-    """The latest block time at which the transaction can be ordered."""
+    """The latest block time at which the transaction can be included in a block."""
     payload_root: Bytes32
     """A commitment to off-ledger data, such as an ISO 20022 message. All zeros if there is none."""
 

@@ -13,7 +13,18 @@ from functools import lru_cache, partial
 from typing import Any, Final, NamedTuple
 
 import structlog
-from sqlalchemy import Connection, Select, Table, bindparam, exists, select, tuple_
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    FromClause,
+    Select,
+    Table,
+    bindparam,
+    exists,
+    select,
+    true,
+    tuple_,
+)
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.header_writer import RespondingBank
@@ -342,7 +353,8 @@ def to_outbox_entry(key: Key) -> OutboxEntry:
 def _read_settled_payments(snapshot: ReadSnapshot) -> list[SettledInboundPayment]:
     """Return settled payments whose messages await delivery."""
     tables = snapshot.tables
-    query = _select_settled_payments(tables.payments, tables.accounts, tables.assets)
+    dialect = snapshot.connection.dialect.name
+    query = _select_settled_payments(tables.payments, tables.accounts, tables.assets, dialect)
     rows = snapshot.connection.execute(query, {"count": DELIVERY_BATCH_MAX}).all()
     return [
         SettledInboundPayment(decode_row(row), decode_position(row.position), *row[-5:])
@@ -351,13 +363,24 @@ def _read_settled_payments(snapshot: ReadSnapshot) -> list[SettledInboundPayment
 
 
 @lru_cache(maxsize=2)
-def _select_settled_payments(payments: Table, accounts: Table, assets: Table) -> Select[Any]:
-    """Return the query for undelivered messages and their settled payments."""
+def _select_settled_payments(
+    table: Table, accounts: Table, assets: Table, dialect: str
+) -> Select[Any]:
+    """Return the query for undelivered messages and their settled payments.
+
+    A plain join may read every payment ever stored. Each database needs its own form of the join
+    to look up the payments of one message at a time.
+    """
     payer, payee = accounts.alias("payer"), accounts.alias("payee")
-    # With a plain join on the commitment, SQLite would read every payment and message ever stored.
-    committing = payments.alias("committing").c
-    legs = select(committing.position, committing.leg).where(committing.request == PASSED.c.root)
-    has_commitment = tuple_(payments.c.position, payments.c.leg).in_(legs.correlate(PASSED))
+    committing = table.alias("committing")
+    legs = select(committing).where(committing.c.request == PASSED.c.root).correlate(PASSED)
+    payments: FromClause = table
+    has_commitment: ColumnElement[bool] = true()
+    if dialect == "sqlite":
+        leg_keys = legs.with_only_columns(committing.c.position, committing.c.leg)
+        has_commitment = tuple_(table.c.position, table.c.leg).in_(leg_keys)
+    else:
+        payments = legs.offset(0).lateral("legs")  # the offset keeps it from becoming a plain join
     is_not_clear = exists().where(
         REQUESTS.c.commitment == PASSED.c.root, REQUESTS.c.is_clear.is_not(True)
     )

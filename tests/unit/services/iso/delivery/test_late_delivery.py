@@ -9,7 +9,10 @@ from tallystick.services.iso.delivery import inbound_delivery
 from tallystick.services.iso.payment.pending_watch import PendingWatch
 from tests.books.changes import check_loops_are_idle, wait_until_listening
 from tests.books.ledgers import ALDER, BIRCH
+from tests.books.postgres import server
 from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
+
+__all__ = ["server"]
 
 HOUR_MS = 3_600_000
 
@@ -87,7 +90,7 @@ async def test_delivery_does_not_scan_earlier_payments_or_messages(fake_ledger, 
     def explain_query(snapshot):
         connection, tables = snapshot.connection, snapshot.tables
         query = inbound_delivery._select_settled_payments(
-            tables.payments, tables.accounts, tables.assets
+            tables.payments, tables.accounts, tables.assets, "sqlite"
         ).compile(connection)
         values = tuple(query.params[name] for name in query.positiontup)
         return [row[3] for row in connection.exec_driver_sql(f"EXPLAIN QUERY PLAN {query}", values)]
@@ -97,6 +100,25 @@ async def test_delivery_does_not_scan_earlier_payments_or_messages(fake_ledger, 
         first_step, *steps = await birch.books.run_query(explain_query)
     assert "INDEX passed_messages_until" in first_step or "INDEX passed_messages_open" in first_step
     assert [step for step in steps if "SCAN" in step or "AUTOMATIC" in step] == []
+
+
+async def test_postgresql_looks_up_payments_by_message(fake_ledger, tmp_path, server):
+    def explain_query(snapshot):
+        connection, tables = snapshot.connection, snapshot.tables
+        query = inbound_delivery._select_settled_payments(
+            tables.payments, tables.accounts, tables.assets, "postgresql"
+        ).compile(connection)
+        values = tuple(query.params[name] for name in query.positiontup)
+        assert connection.exec_driver_sql("SHOW jit").scalar() == "off"
+        return list(connection.exec_driver_sql(f"EXPLAIN {query}", values).scalars())
+
+    stores = [server.create_database()]
+    async with open_gateways(tmp_path, fake_ledger, BIRCH, stores=stores) as (birch,):
+        await birch.index_and_deliver()
+        steps = await birch.books.run_query(explain_query)
+    (scan,) = (step for step in steps if " on payments_" in step and "Bitmap Index" not in step)
+    assert "Seq Scan" not in scan
+    assert any("Index Cond: (request = passed_messages.root)" in step for step in steps)
 
 
 async def test_empty_blocks_and_lease_renewals_wake_no_loop(fake_ledger, tmp_path, monkeypatch):
