@@ -2,7 +2,8 @@
 
 A paused payment never settles. From level 8:
 
-- Its payer cannot cancel it, and its reserved funds are blocked however it ends.
+- Its payer cannot cancel it, and its reserved funds are blocked however it ends. Replacing the
+  keys that signed it still revokes a queued payment or a side of a deal.
 - A hold settles without reviewers only on a clear result, and only if nothing else held it.
 - What no reviewer released stays within the 24-hour limit.
 - One person at a root account neither weakens dual approval nor appoints the second approver.
@@ -69,6 +70,8 @@ class PendingPayment:
     """The last block in which it had all the approvals that it needs."""
     cleared_height: int = 0
     """The last block in which it was resumed or assessed."""
+    has_replaced_keys: bool = False
+    """Whether its payer's keys were replaced while it was pending."""
 
 
 @dataclass(slots=True)
@@ -186,7 +189,7 @@ class GuardChecker:
             self._count("hold above the 24-hour limit")
         assessment = self._find_assessment(payment.account, outcome.digest)
         is_match = assessment is not None and bool(assessment.value & POSSIBLE_MATCH)
-        is_paused = state == HELD and is_screened and is_match
+        is_paused = state in (HELD, QUEUED) and is_screened and is_match
         self.pending[outcome.digest] = PendingPayment(
             payment, state, self.is_guarded, needs_reviewer, is_paused
         )
@@ -204,7 +207,8 @@ class GuardChecker:
                 self._count(f"hold released by {approvers}")
         elif entry.is_paused and self.is_guarded:
             is_cancelled = outcome.cause == Cause.CANCELLED and entry.state != AUTHORIZED
-            require(not is_cancelled, "I10", "a payer cancelled a paused payment")
+            is_revoked = entry.has_replaced_keys and entry.state in (QUEUED, COMMITTED)
+            require(not is_cancelled or is_revoked, "I10", "a payer cancelled a paused payment")
             self._count(f"paused {entry.state} ended")
             if outcome.cause == Cause.LAPSED:
                 self._count("paused payment expired")
@@ -252,12 +256,7 @@ class GuardChecker:
             case Decide(verdict=Ruling.LET_GO) | Resolve(action=ResolveAction.RELEASE):
                 self._apply_approval(transaction.account, transaction.payment, outcome.height)
             case Decide(verdict=Ruling.CANCEL) | Resolve(action=ResolveAction.CANCEL):
-                if transaction.account in self.joint_accounts and len(transaction.witnesses) == 1:
-                    entry = self.pending[transaction.payment]
-                    is_overdue = _get_deadline_ms(entry.payment) < self._time_ms
-                    is_allowed = self.is_guarded and (entry.state in (HELD, QUEUED) or is_overdue)
-                    require(is_allowed, "I10", f"one key of two cancelled a {entry.state}")
-                    self._count("one key cancelled")
+                self._check_cancellation(transaction)
             case Restrict():
                 self._apply_restriction(transaction)
             case Appoint():
@@ -266,11 +265,23 @@ class GuardChecker:
                 self.joint_accounts.add(outcome.opened)
             case ReplaceKeys():
                 self.joint_accounts.discard(transaction.holder)
+                for entry in self.pending.values():
+                    entry.has_replaced_keys |= entry.payment.account == transaction.holder
             case ChangePolicy():
                 scope = root if transaction.for_bank else b""
                 self.roles |= {(scope, role.role): role.holder for role in transaction.roles}
                 for limit_set in transaction.limit_sets:
                     self.rows[scope, limit_set.holder, limit_set.asset] = limit_set.rows
+
+    def _check_cancellation(self, cancellation: Decide | Resolve) -> None:
+        entry = self.pending[cancellation.payment]
+        is_overdue = _get_deadline_ms(entry.payment) < self._time_ms
+        if self.is_guarded and not is_overdue:
+            require(not entry.is_paused, "I10", "a payer cancelled a paused payment")
+        if cancellation.account in self.joint_accounts and len(cancellation.witnesses) == 1:
+            is_allowed = self.is_guarded and (entry.state in (HELD, QUEUED) or is_overdue)
+            require(is_allowed, "I10", f"one key of two cancelled a {entry.state}")
+            self._count("one key cancelled")
 
     def _stops_own_authorization(self, action: Attest, entry: PendingPayment) -> bool:
         is_own = entry.state == AUTHORIZED and action.account == entry.payment.account
