@@ -273,7 +273,7 @@ _LEVEL_8: Final = replace(
         ("moved", 1),
         ("rotations", 1),
     ),
-    golden="dcadbe59b1fa6604b2cb532a6ffb676abd3a2fd98e97ea5445eb3ab92d6b525f",
+    golden="874f7ac77d01cdb9c464dff012689fbed6512199cc621fca7f896f411379994f",
     guards_pending=True,
     binds_grants=True,
     shares_validator_changes=True,

@@ -21,8 +21,7 @@ from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.guarded_payments import SCREENING, GuardedScenario
 from tests.vectors.levels.history_builder import ALDER, BIRCH, checkpoint_key
 from tests.vectors.levels.instructions import CANCEL, MAY_HOLD, RELEASE
-from tests.vectors.levels.pauses import END, PAUSE, RESUME
-from tests.vectors.levels.queues import LARGE, MAY_QUEUE, UNFUNDED
+from tests.vectors.levels.pauses import RESUME
 from tests.vectors.levels.rotation import read_membership
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR
 from tests.vectors.levels.seeds import record_keys
@@ -249,77 +248,3 @@ def test_released_payment_that_the_payee_declines_stops_counting():
         (s.payment(s.savings, s.carol, 1_000), HELD),
         (s.payment(s.savings, s.carol, 1), "ROLLING_TOTAL"),
     )
-
-
-def test_attester_can_block_a_paused_queued_payment_that_expired():
-    s = GuardedScenario(8)
-    queued = s.queue(s.alice, s.bob, LARGE, settle_by_ms=s.now_ms + 60_000)
-    s.expect((queued, UNFUNDED))
-    s.expect(s.pause(s.attester, queued, PAUSE))
-    s.skip_to(s.now_ms + 180_000)
-    s.sweep()
-    assert s.final_label(queued) == "NOT_FUNDED"
-    s.expect(s.block(s.attester, s.alice, queued, 100))
-
-
-def queue_with_possible_match(s, label):
-    """Submit a payment that the account cannot fund, and return it with the missing amount."""
-    s.expect(s.set_limits(s.alder, SCREENING, holder=s.alice))
-    amount = s.account(s.alice).balance(s.asset) + 5
-    payment = s.queue(s.alice, s.bob, amount, options=MAY_QUEUE | MAY_HOLD)
-    s.expect(s.flag(payment), (payment, label))
-    return payment, amount
-
-
-def test_unfunded_possible_match_is_declined_at_level_7():
-    queue_with_possible_match(GuardedScenario(7), "DECLINED")
-
-
-@pytest.mark.parametrize(("action", "label"), [(RESUME, "SETTLED"), (END, "REVOKED")])
-def test_unfunded_possible_match_is_queued_and_paused_until_it_is_decided(action, label):
-    s = GuardedScenario(8)
-    payment, amount = queue_with_possible_match(s, UNFUNDED)
-    s.expect(s.transfer(s.bob, s.alice, 5), (s.resolve(s.alice, payment, CANCEL), "DECLINED"))
-    s.sweep()
-    assert (s.final_label(payment), s.blocks(s.alice)) == (None, {})
-    s.expect(s.pause(s.attester, payment, action))
-    s.sweep()
-    assert s.final_label(payment) == label
-    blocking = "SETTLED" if action is END else "NOT_PERMITTED"
-    s.expect((s.block(s.attester, s.alice, payment, amount), blocking))
-
-
-@pytest.mark.parametrize("level", [7, 8])
-def test_payment_that_only_blocked_funds_would_cover_waits_in_the_queue(level):
-    s = GuardedScenario(level)
-    s.expect(s.assign_bank_role(s.alder, "settlement-account", s.savings))
-    s.expect(s.restrict(s.alder, s.savings, RestrictionFlag.BLOCK_AMOUNT, amount_minor=5))
-    payment = s.queue(s.savings, s.bob, FUNDS_MINOR)
-    s.expect((payment, s.pick(UNFUNDED, "DECLINED")), s.transfer(s.bob, s.savings, 4))
-    s.sweep()
-    assert s.account(s.savings).balance(s.asset) == FUNDS_MINOR + 4
-    s.expect(s.transfer(s.bob, s.savings, 1))
-    s.sweep()
-    assert s.account(s.savings).balance(s.asset) == s.pick(5, FUNDS_MINOR + 5)
-
-
-def test_governor_cannot_confirm_its_own_second_key():
-    s = GrantScenario(8)
-    s.expect(s.set_keys(s.governor, 70, 71))
-    s.expect(
-        s.assign_role(s.governor, "freeze-authority", s.governor),
-        s.restrict(s.governor, s.savings, bound_grants.NO_DEBITS, order=1),
-        (s.seize(s.governor, s.savings, s.carol, 1, order=1), "ENDORSEMENT_MISSING"),
-    )
-
-
-@pytest.mark.parametrize("earlier_amount", [9, 10, 11])
-def test_attester_cannot_lift_the_ledgers_block_by_placing_its_own_first(earlier_amount):
-    s = GuardedScenario(8)
-    held = hold_for_possible_match(s, 10)
-    s.expect(s.block(s.attester, s.savings, held, earlier_amount))
-    s.skip_to(s.now_ms + 180_000)
-    s.sweep()
-    s.expect((s.unblock(s.attester, s.savings, held), "NOT_PERMITTED"))
-    assert s.blocks(s.savings) == {s.digest(held): max(10, earlier_amount)}
-    s.expect(s.unblock(s.reviewer, s.savings, held))

@@ -260,6 +260,17 @@ def remove_moving_validator(builder: HistoryBuilder | int) -> None:
         )
 
 
+def confirm_governors_own_keys(builder: HistoryBuilder | int) -> None:
+    """A governor gains no second person by making itself the freeze authority with two new keys."""
+    s = GrantScenario(builder)
+    s.expect(s.set_keys(s.governor, 70, 71))
+    s.expect(
+        s.assign_role(s.governor, "freeze-authority", s.governor),
+        s.restrict(s.governor, s.savings, NO_DEBITS, order=1),
+        (s.seize(s.governor, s.savings, s.carol, 1, order=1), s.pick(ALONE, "SETTLED")),
+    )
+
+
 SCENARIOS = (
     second_key_is_no_second_person,
     weaken_dual_approval_slowly,
@@ -268,4 +279,5 @@ SCENARIOS = (
     copy_keys_in_vain,
     remove_moving_validator,
     take_over_at_leaving_bank,
+    confirm_governors_own_keys,
 )

@@ -34,7 +34,7 @@ from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.history_builder import HistoryBuilder, public_keys
 from tests.vectors.levels.instructions import AUTHORIZED, CANCEL, CAPTURE, COMMITTED, DENY, MAY_HOLD
 from tests.vectors.levels.pauses import END, FREEZE, PAUSE, RESUME
-from tests.vectors.levels.queues import LARGE, UNFUNDED
+from tests.vectors.levels.queues import LARGE, MAY_QUEUE, UNFUNDED
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR
 from tests.vectors.levels.settlement import CLOSED, make_short_day
 
@@ -302,6 +302,95 @@ def bind_former_settlement_account(builder: HistoryBuilder | int) -> None:
     s.skip_to(second.close_ms)
 
 
+def queue_possible_match(builder: HistoryBuilder | int) -> None:
+    """An unfunded payment with a possible match stays queued and paused until it is decided."""
+    s = GuardedScenario(builder)
+    s.expect(s.set_limits(s.alder, SCREENING, holder=s.alice))
+    amount = FUNDS_MINOR + 5
+    cleared, confirmed = payments = [
+        s.queue(s.alice, s.bob, amount, options=MAY_QUEUE | MAY_HOLD) for _ in range(2)
+    ]
+    s.expect(
+        *map(s.flag, payments), *((payment, s.pick(UNFUNDED, "DECLINED")) for payment in payments)
+    )
+    s.expect(
+        s.issue(s.alice, amount + 5),
+        (s.resolve(s.alice, cleared, CANCEL), s.pick("DECLINED", "NOT_PENDING")),
+    )
+    s.sweep()
+    assert s.balance(s.alice) == 2 * amount
+    assert sum(s.blocks(s.alice).values()) == s.pick(0, FUNDS_MINOR)
+    s.run(s.pause(s.attester, cleared, RESUME), s.pause(s.attester, confirmed, END))
+    s.sweep()
+    assert s.final_labels(cleared, confirmed) == s.pick(["SETTLED", "REVOKED"], [None, None])
+    s.expect(
+        (s.block(s.attester, s.alice, cleared, amount), "NOT_PERMITTED"),
+        (s.block(s.attester, s.alice, confirmed, amount), s.pick("SETTLED", "NOT_PERMITTED")),
+    )
+
+
+def queue_behind_blocked_funds(builder: HistoryBuilder | int) -> None:
+    """A bank's payment that only blocked funds would cover waits until free funds cover it."""
+    s = GuardedScenario(builder)
+    s.expect(s.restrict(s.alder, s.alice, BLOCK, amount_minor=5))
+    payment = s.queue(s.alice, s.bob, FUNDS_MINOR)
+    s.expect((payment, s.pick(UNFUNDED, "DECLINED")), s.transfer(s.bob, s.alice, 4))
+    s.sweep()
+    assert s.balance(s.alice) == FUNDS_MINOR + 4
+    s.expect(s.transfer(s.bob, s.alice, 1))
+    s.sweep()
+    assert s.balance(s.alice) == s.pick(5, FUNDS_MINOR + 5)
+
+
+def block_expired_queued_payment(builder: HistoryBuilder | int) -> None:
+    """The attester can block the amount of a queued payment that expired while it was paused."""
+    s = GuardedScenario(builder)
+    s.expect((queued := s.queue(s.alice, s.bob, LARGE, settle_by_ms=s.now_ms + 60_000), UNFUNDED))
+    s.expect(s.pause(s.attester, queued, PAUSE))
+    s.skip_to(s.now_ms + 180_000)
+    s.sweep()
+    assert s.final_label(queued) == "NOT_FUNDED"
+    s.expect((s.block(s.attester, s.alice, queued, 100), s.pick("SETTLED", "NOT_PERMITTED")))
+
+
+def block_what_new_keys_revoke(builder: HistoryBuilder | int) -> None:
+    """New keys revoke a paused deal or queued payment, but its amount does not escape the block."""
+    s = GuardedScenario(builder)
+    legs = s.leg(s.savings, s.bob, 70), s.leg(s.bob, s.savings, 7, "JPY")
+    terms = 0x8DEA3, legs, s.now_ms + DAY_MS
+    s.expect(
+        (side := s.commit(s.savings, *terms), COMMITTED),
+        (queued := s.queue(s.alice, s.bob, LARGE), UNFUNDED),
+    )
+    s.expect(s.pause(s.attester, side, PAUSE), s.pause(s.attester, queued, PAUSE))
+    s.expect(s.set_keys(s.savings, 60), s.set_keys(s.alice, 61))
+    s.expect((other_side := s.commit(s.bob, *terms), COMMITTED), s.transfer(s.bob, s.alice, 1))
+    s.sweep()
+    assert s.final_labels(side, queued) == ["KEYS_REPLACED", "REVOKED"]
+    assert s.blocks(s.savings) == s.pick({s.digest(side): 70}, {})
+    s.expect(
+        (s.block(s.attester, s.alice, queued, 100), s.pick("SETTLED", "NOT_PERMITTED")),
+        s.resolve(s.bob, other_side, CANCEL),
+    )
+
+
+def take_over_attesters_block(builder: HistoryBuilder | int) -> None:
+    """The attester cannot lift the ledger's block by placing its own for that payment first."""
+    s = GuardedScenario(builder)
+    s.expect(s.set_limits(s.alder, SCREENING, holder=s.savings))
+    earlier_amounts = {s.payment(s.savings, s.carol, 10): amount for amount in (9, 10, 11)}
+    for held, amount in earlier_amounts.items():
+        s.expect(s.flag(held), (held, HELD), s.block(s.attester, s.savings, held, amount))
+    s.skip_to(s.now_ms + 180_000)
+    s.sweep()
+    assert sorted(s.blocks(s.savings).values()) == s.pick([10, 10, 11], [9, 10, 11])
+    for held in earlier_amounts:
+        s.expect(
+            (s.unblock(s.attester, s.savings, held), s.pick("NOT_PERMITTED", "SETTLED")),
+            (s.unblock(s.reviewer, s.savings, held), s.pick("SETTLED", "NO_RESTRICTION")),
+        )
+
+
 SCENARIOS = (
     clear_hits_within_limits,
     review_within_limits,
@@ -312,5 +401,10 @@ SCENARIOS = (
     release_on_late_result,
     keep_own_authorization,
     cancel_with_one_key,
+    queue_possible_match,
+    queue_behind_blocked_funds,
+    block_expired_queued_payment,
+    block_what_new_keys_revoke,
+    take_over_attesters_block,
     bind_former_settlement_account,
 )

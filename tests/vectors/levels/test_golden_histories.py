@@ -7,13 +7,20 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from tallystick.contracts import banks, block_end, execution_cost, expiry_index, work_meter
+from tallystick.contracts import (
+    banks,
+    block_end,
+    blocked_amounts,
+    execution_cost,
+    expiry_index,
+    work_meter,
+)
 from tallystick.contracts.aml.evaluation import AML_EVALUATORS
 from tallystick.contracts.execution_cost import work_of
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.contracts.queues import cycles, group_pass, netting, pass_budget, rotation, schedule
 from tallystick.contracts.receipt_leaves import LEAF_ENCODERS
-from tallystick.network.proofs import aml_findings
+from tallystick.network.proofs import aml_findings, governance_records
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import GENESIS
@@ -32,6 +39,7 @@ LEVEL_DIGESTS = {
     5: "743225307e1b0212f21f20fe79615b2d59ee42c01b507877e6ad9f0025567879",
     6: "304846890bbe029902f5739a9222b2a8636df4a85cb68058bb559a3ad6e25350",
     7: "901babcc1fe4094071c4015f8fc9da7a4e4a6214f0821a3146f808baaf974fe3",
+    8: "3bb94bd0fa32a2bf594245452101ea0c8dfb1366cfb08fd3af815ee5ae095ce1",
 }
 """Digests of the released protocol levels. These must never change."""
 LEVEL_7_CONSTANTS = {
@@ -80,6 +88,20 @@ LEVEL_7_CONSTANTS = {
     rotation: {"PAUSE_MS_MAX": 1_000, "STEPS_PER_PAUSE_MS": 100},
 }
 """Values that decide what a full block does. A golden history is too small to depend on all."""
+LEVEL_8_CONSTANTS = {
+    bounds: {
+        "EPOCHS_PROVEN_MAX": 64,
+        "FORMER_SETTLEMENT_ACCOUNTS_MAX": 64,
+        "POOLED_RESTRICTIONS_MAX": 512,
+    },
+    blocked_amounts: {
+        "BUCKETS": 1_024,
+        "BUCKET_ENTRIES_MAX": 16,
+        "RESTRICTIONS_PER_UNIT": 4,
+        "WORK_BLOCKABLE": 6,
+    },
+    governance_records: {"NOTICE_MS": 7 * 86_400_000},
+}
 UNCOVERED_REASONS = {RejectReason.TOO_MANY_BANKS.number, RejectReason.TOO_MANY_COUNTERS.number}
 """These need too long a history. `tests/unit/contracts` covers them."""
 
@@ -241,8 +263,10 @@ def test_level_7_keeps_its_costs_and_field_limits() -> None:
     assert_field_limit(bank_change, "name", "n" * 64, "n" * 65)
 
 
-@pytest.mark.parametrize(("module", "constants"), LEVEL_7_CONSTANTS.items())
-def test_level_7_keeps_its_budgets_and_limits(module, constants) -> None:
+@pytest.mark.parametrize(
+    ("module", "constants"), [*LEVEL_7_CONSTANTS.items(), *LEVEL_8_CONSTANTS.items()]
+)
+def test_levels_7_and_8_keep_their_budgets_and_limits(module, constants) -> None:
     assert {name: getattr(module, name) for name in constants} == constants
 
 

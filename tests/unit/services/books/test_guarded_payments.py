@@ -69,7 +69,11 @@ def play(*scenes):
 
 @pytest.mark.parametrize("shard", [(), (ALDER, 93)], ids=["full", "shard"])
 async def test_restrictions_and_roles_match_the_ledger(database, shard):
-    state, ledger = play(*guarded_payments.SCENARIOS[2:7], bound_grants.end_grants_at_recovery)
+    state, ledger = play(
+        *guarded_payments.SCENARIOS[2:7],
+        *guarded_payments.SCENARIOS[9:14],
+        bound_grants.end_grants_at_recovery,
+    )
     books = await load_books(database, ledger, banks=shard)
     for account_id, account in state.accounts.items():
         stored = state.record(controls_key(account_id, account.seed))
