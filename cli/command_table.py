@@ -69,14 +69,17 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             "instructions.commands:capture", "Capture all or part of an authorized amount."
         ),
         "void": Entry(
-            "instructions.commands:void", "End an authorization and return its funds to the payer."
+            "instructions.commands:void",
+            "Cancel an authorization and return its funds to the payer.",
         ),
         "authorizations": Entry(
             "instructions.commands:authorizations",
             "List the open authorizations of your account, oldest first.",
         ),
         "split": Entry("instructions.commands:split", "Pay several accounts in one transaction."),
-        "deal": Entry("deal.commands:app", "Exchange assets so that all legs settle or none."),
+        "deal": Entry(
+            "deal.commands:app", "Exchange assets atomically: either all legs settle or none do."
+        ),
     },
     "Treasury": {
         "queue": Entry(
@@ -130,7 +133,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
         ),
         "issue": Entry("account.commands:issue", "Issue new units of an asset."),
         "redeem": Entry(
-            "instructions.commands:redeem", "Destroy units of your own asset that you hold."
+            "instructions.commands:redeem", "Destroy units of an asset that you issued and hold."
         ),
         "members": Entry(
             "members.commands:app",
@@ -167,7 +170,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
     "Node operators": {
         "network": Entry(
             "bootstrap.commands:network_app",
-            "Found or run a network, upgrade its protocol level, and generate deployment files.",
+            "Create or run a network, upgrade its protocol level, and generate deployment files.",
             subcommands={
                 "charter": Entry("founding.commands:write_charter"),
                 "describe": Entry("founding.describe:describe"),
@@ -279,7 +282,9 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
             "List and verify evidence of double-signing by validators.",
             subcommands={"list": Entry("node.diagnostics:list_evidence")},
         ),
-        "audit": Entry("audit.commands:audit_app", "Re-execute, export and verify the history."),
+        "audit": Entry(
+            "audit.commands:audit_app", "Re-execute, export and verify the ledger history."
+        ),
     },
 }
 """The top-level commands under the headings of `tallystick --help`, in display order."""

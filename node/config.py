@@ -137,8 +137,8 @@ class NodeConfig:
     ledger until it is added to the validator set.
     """
     storage: StorageConfig = StorageConfig()
-    """Encryption and archive settings. Without a key the data is unencrypted, which is suitable
-    only for tests.
+    """Encryption and archive settings. Without a storage key, the node's data is unencrypted, which
+    is suitable only for tests.
     """
     peers: tuple[PeerConfig, ...] = ()
     """The other validators and observers that this node communicates with."""

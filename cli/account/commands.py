@@ -113,8 +113,8 @@ def replace_seed(
     """Replace the secret seed that hides an account's balances from other banks.
 
     Every bank must run this command once for its root account, because that account's initial seed
-    is in the genesis file. Pending payments are unaffected. Keep the receipt and any approval file
-    within your bank.
+    is in the genesis file. Pending payments are unaffected. Do not share this transaction's receipt
+    or approval file outside your bank.
     """
     sender.call(Wallet.replace_seed, holder=holder or None)
 

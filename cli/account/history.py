@@ -84,8 +84,8 @@ def history(
     """List an account's payments, newest first.
 
     Shows the balance after each payment, and the reason if a payment did not settle. An amount in
-    parentheses means that the payment moved no money. The ISO 20022 gateway's marker transactions
-    are listed only with --json.
+    parentheses means that the payment moved no money. Marker transactions, which the ISO 20022
+    gateway sends to consume a payment id, are listed only with --json.
     """
 
     async def fetch_entries(wallet: Wallet) -> list[Entry]:

@@ -205,10 +205,10 @@ def send_(
 
 @app.command()
 def endorse(file: File, holder: Holder, timeout: Timeout = TIMEOUT_S, json: Json = False) -> None:
-    """Endorse a limit change as its author, or a seizure or business day extension as cosigner.
+    """Endorse a limit change that you wrote, or cosign a seizure or a business day extension.
 
-    The endorsement is a transaction from your account. The approval file itself must be signed by a
-    different account.
+    The endorsement is a transaction from your account. The account that signs the approval file
+    must differ from the account that endorses it.
     """
 
     async def call(wallet: Wallet) -> Outcome:

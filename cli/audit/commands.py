@@ -68,7 +68,7 @@ def replay(
     ] = 86_400,
     as_json: Json = False,
 ) -> None:
-    """Re-execute the history in parallel, and report missing, forged or incorrect data."""
+    """Re-execute the ledger history in parallel, and report missing, forged or incorrect data."""
     from tallystick.cli.audit.replay import ReplayOptions, replay_history
 
     options = ReplayOptions(
@@ -113,7 +113,7 @@ def export(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Export the data of each closed day to Parquet files. Days already exported are kept."""
+    """Export each completed day's ledger data to Parquet files, keeping days already exported."""
     require_module("pyarrow", "export")
     from tallystick.cli.audit.export import Sources, export_days
 
@@ -137,7 +137,7 @@ def export_blocks(
     key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
-    """Export blocks for `books fill-gaps`. The file is unencrypted and contains every bank's
+    """Export blocks for `books fill-gaps`. The output is unencrypted and contains every bank's
     payments.
     """
     from tallystick.cli.audit.history_sources import open_history
@@ -177,7 +177,7 @@ def verify(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Check every row of an export against the certified history, without a node."""
+    """Verify every exported row against the certified ledger history. No node is needed."""
     require_module("pyarrow", "verify")
     require_module("duckdb", "verify")
     from tallystick.cli.audit.export import verify_export
@@ -192,7 +192,7 @@ def query(
     file: Annotated[Path | None, typer.Option(help="Read the query from this file.")] = None,
     as_json: Json = False,
 ) -> None:
-    """Run a SQL query on an export. Each table is a view that covers all exported days."""
+    """Run a SQL query on exported ledger data. Each table is a view over all exported days."""
     require_module("duckdb", "query")
     from tallystick.cli.audit.query import run_query
 

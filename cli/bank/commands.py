@@ -44,7 +44,7 @@ def list_banks(*, reader: Reader, json: Json = False) -> None:
 
 @app.command()
 def show(bank: BankName, *, reader: Reader, json: Json = False) -> None:
-    """Show a bank's status, its endorser and any pending recovery of its root keys."""
+    """Show a bank's status, any pending recovery of its root keys, and its recovery endorser."""
     standing = reader.run(lambda wallet: wallet.bank_standing(bank), key=False)
     if json:
         show_json(build_bank_document(standing))
@@ -69,7 +69,7 @@ def admit(
     *,
     sender: Sending,
 ) -> None:
-    """Admit a bank from its descriptor. The governor must sign.
+    """Admit a new bank, using its descriptor file. The network's governor must sign.
 
     Before you sign, ask the bank to read out the descriptor's fingerprint over a separate channel.
     """
@@ -102,7 +102,7 @@ def admit(
 
 @app.command()
 def suspend(bank: BankName, *, sender: Sending) -> None:
-    """Stop all payments from a bank and its customers. The governor must sign.
+    """Stop all payments from a bank and its customers. The network's governor must sign.
 
     The bank can still receive payments, and its validator keeps voting. Payments that are already
     final are not reversed.
@@ -117,10 +117,10 @@ def reinstate(
     *,
     sender: Sending,
 ) -> None:
-    """End a bank's suspension. The governor must sign.
+    """End a bank's suspension. The network's governor must sign.
 
-    If the bank's root keys were recovered, the command warns about roles and reviewers that may
-    remain, and asks for confirmation at a terminal.
+    If the bank's root keys were recovered, the command warns that previously appointed role holders
+    and reviewers may still be active. In a terminal, you must confirm this warning to continue.
     """
 
     async def reinstate_bank(wallet: Wallet) -> Outcome:
@@ -143,10 +143,11 @@ def leave(
     *,
     sender: Sending,
 ) -> None:
-    """Start, cancel or complete a bank's departure. The governor must sign.
+    """Start, cancel or complete a bank's exit from the network. The network's governor must sign.
 
-    The accounts of a departing bank can send payments but cannot receive them. Once they are empty
-    and the bank has no validator, network role or asset, run the command again with --final.
+    The accounts of a departing bank can send payments but cannot receive them. To complete the
+    exit, run the command again with --final. By then, the bank's accounts must be empty, and it
+    must have no validator, network role or asset.
     """
     if final and cancel:
         raise typer.BadParameter("pass either --final or --cancel, not both")
@@ -173,7 +174,7 @@ def change_asset(
     *,
     sender: Sending,
 ) -> None:
-    """Change an asset's issuer or supply cap. The governor must sign."""
+    """Change an asset's issuer or supply cap. The network's governor must sign."""
     sender.call(Wallet.change_asset, asset, issuer=issuer, supply_cap=supply_cap)
 
 

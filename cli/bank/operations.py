@@ -72,9 +72,9 @@ def install(
 ) -> None:
     """Install your bank's services under systemd. Requires root.
 
-    Writes one systemd unit per service. Each service's user can access only that service's files.
-    No unit can read the root keys. Stop `bank run` and the node first. Run this command again after
-    `bank setup` and after an upgrade.
+    Writes one systemd unit per service. Each service's system user can access only that service's
+    files. No service can read the bank's root keys. Stop `bank run` and the node first. Run this
+    command again after `bank setup` and after an upgrade.
     """
     from tallystick.cli.bank.instances import select_instance
     from tallystick.cli.bank.units import build_units, check_not_running
@@ -106,9 +106,9 @@ def export_for_kubernetes(
 ) -> None:
     """Generate the Helm chart, Helm values and Kubernetes Secrets for your bank.
 
-    Each pod's Secret contains only the files that its service needs, and never a root key. After
-    --move-node, the validator can no longer start from this folder, because its double-sign guard
-    has moved.
+    Each pod's Secret contains only the files that its service needs, and never a root key. The
+    --move-node option also moves the validator's double-sign guard, so the validator can no longer
+    start from its original folder.
     """
     from tallystick.cli.bank.kubernetes import NODE_ARCHIVE, KubernetesExport, move_node
 
@@ -176,7 +176,7 @@ def backup(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Back up your bank's books, gateway messages, ledger, keys and settings.
+    """Back up your bank's books database, gateway messages, ledger, keys and settings.
 
     The services may keep running. The backup contains no root keys. Delete the backed-up keys
     within 30 days, because they can still decrypt personal data that is erased after the backup.

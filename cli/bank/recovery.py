@@ -58,9 +58,10 @@ def show(
 
 @app.command()
 def propose(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Sending) -> None:
-    """Propose new root keys for a bank that has lost its keys. The governor must sign.
+    """Propose new root keys for a bank that has lost its keys. The network's governor must sign.
 
-    The bank has 7 days to object. The recovery can then be completed for another 7 days.
+    The bank has 7 days to object. After the objection period, the network's governor has another 7
+    days to complete the recovery.
     """
 
     async def propose_keys(wallet: Wallet) -> Outcome:
@@ -74,7 +75,7 @@ def propose(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 
 @app.command()
 def withdraw(bank: BankName, *, sender: Sending) -> None:
-    """Withdraw the open proposal to replace a bank's root keys. The governor must sign."""
+    """Withdraw a proposal to replace a bank's root keys. The network's governor must sign."""
     sender.call(Wallet.withdraw_root_key_recovery, bank)
 
 
@@ -86,11 +87,12 @@ def object_to_recovery(
     *,
     sender: Sending,
 ) -> None:
-    """Object to the recovery of your bank's root keys. Your bank's root account must sign.
+    """Object to the recovery of your bank's root keys. Sign with your bank's root account.
 
-    The objection blocks the open proposal and all later ones, even if you lose your keys. Only the
-    endorser that you appointed can override it, and only while your bank is suspended. File an
-    objection in advance as a precaution, but wait until `bank show` lists your endorser.
+    Your objection blocks all current and future proposals to replace your root keys, even if you
+    lose your keys. Only the endorser that you appointed can override your objection, and only while
+    your bank is suspended. As a precaution, object before any recovery is proposed, but only after
+    `bank show` lists the endorser that you appointed.
     """
     sender.call(Wallet.object_to_root_key_recovery, withdraw=is_withdrawal)
 
@@ -110,7 +112,7 @@ def appoint_endorser(
 ) -> None:
     """Appoint an endorser, who can override your bank's objection to a key recovery.
 
-    Your bank's root account must sign. Without an endorser, an attacker who steals your root keys
+    Sign with your bank's root account. Without an endorser, an attacker who steals your root keys
     can block their recovery permanently. The endorser's account must not be at your bank or at the
     governor's bank. A change of endorser takes effect after 7 days.
     """
@@ -132,10 +134,10 @@ def appoint_endorser(
 
 @app.command()
 def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Sending) -> None:
-    """Override a suspended bank's objection to the open proposal. The bank's endorser must sign.
+    """Override a suspended bank's objection to a key recovery. The bank's endorser must sign.
 
-    Get the new keys from the bank's officers, not from the governor. The ledger rejects the
-    endorsement if these keys do not match the proposal.
+    Obtain the new public keys directly from the bank's officers, not from the network's governor.
+    The ledger rejects the endorsement if the keys that you pass differ from the proposed root keys.
     """
 
     async def endorse_keys(wallet: Wallet) -> Outcome:
@@ -149,9 +151,10 @@ def endorse(bank: BankName, key: Keys, threshold: Threshold = 1, *, sender: Send
 
 @app.command()
 def complete(bank: BankName, *, sender: Sending) -> None:
-    """Install the proposed root keys, 7 to 14 days after the proposal. The governor must sign.
+    """Install root keys that were proposed 7 to 14 days ago. The network's governor must sign.
 
-    Below protocol level 8, the bank must then run `bank recovery revoke` before you reinstate it.
+    Below protocol level 8, do not reinstate the recovered bank until it has run `bank recovery
+    revoke`.
     """
 
     async def complete_recovery(wallet: Wallet) -> Outcome:
@@ -181,8 +184,8 @@ def revoke(
 
     Below protocol level 8, accounts that an attacker appointed keep their permissions after a
     recovery. Run this command before the bank is reinstated, and then assign the roles again. Dual
-    approval remains enabled. If the root account requires several signatures, roles and reviewers
-    need separate approvals, so rerun the command until all of them are revoked.
+    approval remains enabled. A multi-signature root account must approve the revocation of roles
+    and of reviewers separately. Rerun the command until every role and reviewer is revoked.
     """
 
     async def revoke_grants(wallet: Wallet) -> Outcome:

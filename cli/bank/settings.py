@@ -139,7 +139,7 @@ class BankSettings:
     name for an OpenSanctions file.
     """
     asset: tuple[AssetSettings, ...] = ()
-    """An asset that the gateway pays in. At least one is required."""
+    """An asset in which the ISO 20022 gateway makes payments. At least one is required."""
     customer_limit: tuple[CustomerLimit, ...] = ()
     """Sending limits for your payment hub's customers, enforced by your gateway and not the ledger.
     """
@@ -150,7 +150,7 @@ class BankSettings:
     tables, and to `folder` otherwise."""
     instance: tuple[InstanceSettings, ...] = ()
     """One instance of the bank's services. Multiple instances share a PostgreSQL `database`. Set
-    `gateway` to the address of their load balancer.
+    `gateway` to the address of the load balancer in front of the instances.
     """
     group_entries_from: date | None = None
     """The first day on which your gateway writes one camt.054 per account and block."""

@@ -50,9 +50,9 @@ def set_up_bank(
     """Set up your bank from bank.toml.
 
     Creates the accounts, keys and tokens, turns on screening and monitoring, and exchanges public
-    files with the other banks. The command shows its plan first. Run it again after an interruption
-    and whenever you edit bank.toml. If signatures are missing, the command writes
-    setup-approval.json for `tallystick approval sign`.
+    files with the other banks. The command lists the planned changes before it makes them. Rerun
+    the command after an interruption and whenever you edit bank.toml. If signatures are missing,
+    the command writes setup-approval.json for `tallystick approval sign`.
 
     Exit codes: 0 if the bank is set up, 1 for an error, 3 if signatures or other banks' files are
     still missing.

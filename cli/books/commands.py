@@ -63,8 +63,8 @@ def run(
     ] = True,
     as_json: Json = False,
 ) -> None:
-    """Index certified blocks and serve the API and web pages until SIGTERM. Logs JSON lines to
-    standard error.
+    """Index certified blocks and serve the API and web pages until SIGTERM. Logs are written to
+    standard error as JSON lines.
     """
     from tallystick.services.books.app.processes import run_books
     from tallystick.services.iso.reports.message_source import GatewayMessages
@@ -93,7 +93,7 @@ def follow(
     as_json: Json = False,
 ) -> None:
     """Index certified blocks without serving requests, for use with API servers that run elsewhere.
-    `books run` already does this indexing.
+    You do not need this command if you use `books run`, which also indexes blocks.
     """
     from tallystick.services.books.app.processes import run_follower
 
@@ -103,7 +103,7 @@ def follow(
 
 @books_app.command("migrate")
 def migrate(config: BooksConfigFile, as_json: Json = False) -> None:
-    """Create or migrate the tables of the books database and of its encryption keys.
+    """Create or migrate the schemas of the books database and its encryption key database.
 
     The previous release's services may keep running, unless the upgrade guide says otherwise.
     """
@@ -131,7 +131,8 @@ def rebuild(config: BooksConfigFile, as_json: Json = False) -> None:
 
     The books service can keep running during this command. User data such as references, webhooks
     and notes is kept. The command also applies any change to the `banks` setting. If you added a
-    bank, it fetches the blocks from the nodes again. Restart the services afterwards.
+    bank to `banks`, the command fetches the blocks from the nodes again. Restart the services
+    afterwards.
     """
     from tallystick.services.books.app.processes import run_rebuild
 
@@ -175,7 +176,8 @@ def fill_gaps(
     """Fetch the blocks that are missing from the books database, and list the remaining gaps. Exits
     with 1 if a gap remains that has not been accepted with --accept-risk.
 
-    The books service can keep running. It indexes the fetched blocks within a minute.
+    The books service can keep running. A running books service indexes the fetched blocks within a
+    minute.
     """
     from tallystick.server.process.log_setup import configure_logging
     from tallystick.services.books.app import gap_commands
@@ -211,8 +213,7 @@ def backup(
     ] = None,
     as_json: Json = False,
 ) -> None:
-    """Back up the books database and the database of its encryption keys. The services may keep
-    running."""
+    """Back up the books database and its encryption key database. The services may keep running."""
     settings = load_config(config)
     store = open_backup_store(database_url(settings, config.parent.resolve()))
     with closing(open_vault(settings, config)) as vault:
@@ -332,7 +333,8 @@ def prove(
     """Generate proofs of past account balances for verifiable statements, by re-executing the
     stored blocks.
 
-    `tallystick books run` also generates these proofs when a user requests a verifiable statement.
+    `tallystick books run` also generates balance proofs when a user requests a verifiable
+    statement.
     """
     from tallystick.services.books.app.processes import run_proof_generation
 

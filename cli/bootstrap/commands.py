@@ -273,8 +273,9 @@ def run_local_network(
 ) -> None:
     """Run a local network's validators and books service until you press Ctrl-C.
 
-    If DIR has no network, create one at the latest protocol level and fund its banks. The data is
-    kept between runs. One folder holds every key, so use this only for development.
+    If DIR contains no network, the command creates one at the latest protocol level and funds its
+    banks. The data is kept between runs. Use this command only for development, because it stores
+    every key in one folder.
     """
     from tallystick.cli.bootstrap import local_network
     from tallystick.cli.bootstrap.network_init import SETUP_MARKER, NetworkPlan

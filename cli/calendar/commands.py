@@ -101,7 +101,7 @@ def show(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Show the current phase and the upcoming business days, verified by a proof."""
+    """Show the current phase of the business day and the upcoming days, verified by a proof."""
     time_zone = resolve_time_zone(zone) if zone else None
     calendar = reader.run(lambda wallet: wallet.calendar(asset), key=False)
     today = None
@@ -145,10 +145,10 @@ def set_(
     holidays: Holidays,
     sender: Sending,
 ) -> None:
-    """Generate business days from local opening hours, show them, and sign them.
+    """Generate an asset's business day calendar from local opening hours, then show and sign it.
 
-    The new days replace only those between --from and --until. The asset's issuer or the governor
-    must sign.
+    Only the business days between --from and --until are replaced. The asset's issuer or the
+    network's governor must sign the change.
     """
 
     async def renew_calendar(wallet: Wallet) -> Outcome:
@@ -197,8 +197,8 @@ def extend(
 ) -> None:
     """Prepare an extension of a business day, for two operators to sign.
 
-    Requires --approvals FILE. Either two keys of the sending account sign the file, or one key
-    signs it and the cosigner endorses it.
+    Requires --approvals FILE. The approval file needs signatures from two keys of the sending
+    account, or one signature and an endorsement from the operator named in --cosigner.
     """
     if sender.wallet_options.approvals is None:
         raise typer.BadParameter("an extension needs two operators: pass --approvals FILE")

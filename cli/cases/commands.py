@@ -50,8 +50,8 @@ def verify(
     """Verify an exported case offline, using only the genesis file.
 
     Checks every file against the manifest, and every payment against its receipt. Alerts, notes and
-    decisions come from the bank and have no ledger proof. Pass --digest to check that they have not
-    changed since the export.
+    decisions come from the bank and have no ledger proof. Pass --digest to check that the case's
+    files have not changed since the export.
 
     Exit codes: 0 if verified, 1 if not.
     """
@@ -126,7 +126,7 @@ def verify_access_log(
     ] = "",
     as_json: Json = False,
 ) -> None:
-    """Verify an access log and the history of the bank's cases, and print the log's head.
+    """Verify an access log and the bank's case history, and print the log's latest hash (head).
 
     Without --head, the command cannot detect a log that was entirely rewritten or restored from an
     older backup.

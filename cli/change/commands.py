@@ -63,8 +63,9 @@ def change(
     """Change AML limits, account tiers, assets or roles.
 
     Shows what would change and who is affected before you sign. The account that holds the relevant
-    role must sign. If that account requires several signatures, pass `--approvals FILE` and have
-    each signer run `approval sign FILE`. Each bank signs the changes to its own rules and roles.
+    role must sign. If the signing account requires several signatures, pass `--approvals FILE` and
+    have each signer run `approval sign FILE`. Each bank signs the changes to its own rules and
+    roles.
     """
 
     async def apply_change(wallet: Wallet) -> Outcome:

@@ -106,8 +106,8 @@ def init(
 ) -> None:
     """Set up sanctions screening, monitoring and fraud scoring for your bank.
 
-    Sign with the bank's root account. The command keeps anything that is already set up. Run it
-    again after an interruption or after the network has added an asset.
+    Sign with the bank's root account. The command keeps anything that is already set up. Rerun the
+    command after an interruption or after the network has added an asset.
     """
     from tallystick.cli.compliance.bank_setup import BankSetup
 

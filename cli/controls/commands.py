@@ -145,7 +145,8 @@ def block(
 ) -> None:
     """Block an amount so that the account cannot spend it.
 
-    The new amount replaces any amount of this asset blocked under the same reference or order.
+    If funds in this asset are already blocked under the same reference or legal order, the new
+    amount replaces the old amount.
     """
     _send_restriction(
         sender, holder, RestrictionFlag.BLOCK_AMOUNT, grounds, blocked=(amount, asset)
@@ -164,10 +165,10 @@ def lift(
     grounds: GroundsOptions,
     sender: Sending,
 ) -> None:
-    """Lift a restriction. Restrictions under other references or orders remain in effect.
+    """Lift a restriction. Restrictions under other references or legal orders remain in effect.
 
-    Lifting `block` releases the blocked amounts in all assets. To release only one asset, lower its
-    blocked amount with `controls block` instead.
+    Lifting a `block` restriction releases the blocked amounts in all assets. To release only one
+    asset, lower its blocked amount with `controls block` instead.
     """
     if unknown_names := set(only or ()) - FLAGS_BY_COMMAND.keys():
         raise typer.BadParameter(
@@ -213,8 +214,9 @@ def seize(
 ) -> None:
     """Prepare a seizure of restricted funds. Two people must sign the seizure.
 
-    Requires --approvals FILE. The sender signs the file, and the cosigner endorses it. A root
-    account or the freeze authority can instead sign with two keys.
+    Requires --approvals FILE. The sender signs the approval file, and the reviewer named in
+    --cosigner endorses it. No cosigner is needed if a bank's root account or the freeze authority
+    signs with two of its keys.
     """
     if sender.wallet_options.approvals is None:
         raise typer.BadParameter("a seizure needs two signatures: pass --approvals FILE")
@@ -254,9 +256,10 @@ def recall(
     *,
     sender: Sending,
 ) -> None:
-    """Deny a pending payment as the freeze authority, so that its funds can be seized.
+    """Deny a pending payment so that its funds can be seized. The freeze authority must sign.
 
-    A legal order must already stop the account's debits or block more than its available balance.
+    The account must already be under a legal order that either stops its outgoing payments or
+    blocks more than its available balance.
     """
 
     async def recall_payment(wallet: Wallet) -> Outcome:
@@ -323,7 +326,7 @@ def new_key(
     file: Annotated[Path, typer.Argument(help="File to create. It must not exist.")],
     json: Json = False,
 ) -> None:
-    """Create the bank's secret key for customer pseudonyms. Do this once, and back the key up."""
+    """Create the bank's secret key for customer pseudonyms. Create it only once, and back it up."""
     key = secrets.token_hex(control_builder.CUSTOMER_KEY_BYTES)
     write_output(file, f"{key}\n".encode(), private=True, replace=False)
     if json:

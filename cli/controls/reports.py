@@ -38,9 +38,9 @@ Target = Annotated[str, typer.Argument(metavar="ACCOUNT", help="Account id (40 h
 
 
 def show(holder: Target, *, reader: Reader, json: Json = False) -> None:
-    """Show an account's restrictions, customer and rules, and the findings on incoming payments.
+    """Show an account's restrictions, owner and rules, and AML findings on its incoming payments.
 
-    The data is verified against the genesis file. It is confidential: do not show it to the
+    The data is verified against the genesis file. The output is confidential: do not show it to the
     customer.
     """
 
@@ -209,7 +209,7 @@ def _format_history_row(change: RestrictionChange, terms: Terms) -> tuple[str, .
 
 
 def rules(*, reader: Reader, json: Json = False) -> None:
-    """List each tier's network-wide rules, and the rules of the banks that you have access to.
+    """List the network's AML rules for each account tier, and any bank rules that you can access.
 
     The data is verified against the genesis file. `record show rules` lists the per-payment and
     24-hour limits, which also apply.
@@ -254,7 +254,7 @@ def starter(
     force: Force = False,
     json: Json = False,
 ) -> None:
-    """Write a commented starter policy: sanctions screening, e-money tiers and a report."""
+    """Write a commented sample policy: sanctions screening, e-money tiers and a reporting rule."""
     if not is_valid_code(asset.upper()):
         raise typer.BadParameter(f"{asset!r} is not an asset code, such as EUR")
     text = STARTER_TEMPLATE.read_text("utf-8").replace('"EUR"', f'"{asset.upper()}"')
@@ -264,7 +264,7 @@ def starter(
 
 
 def gaps(*, reader: Reader, json: Json = False) -> None:
-    """Find older rules that a plain transfer can bypass, and print a change file to fix them."""
+    """Find older AML rules that plain transfers can bypass, and print a change file to fix them."""
     text = reader.run(render_avoidable_rules_fix, key=False)
     if json:
         show_json({"change_file": text or None})

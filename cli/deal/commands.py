@@ -88,7 +88,7 @@ def compare(
     theirs: Annotated[str, typer.Argument(help="The counterparty's terms, as text or a file.")],
     json: Json = False,
 ) -> None:
-    """Show why two sets of terms do not match. Exits with 1 if they differ."""
+    """Show the differences between two sets of deal terms. Exits with 1 if the terms differ."""
     differences = _read_deal(ours).differences(_read_deal(theirs))
     text = "\n".join(map(escape_controls, differences)) or "the terms match"
     show_result(json, {"match": not differences, "differences": differences}, text)
@@ -109,10 +109,10 @@ def commit(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Commit your side of a deal. It settles when both sides have committed the same terms.
+    """Commit your side of a deal. The deal settles once both sides commit to the same terms.
 
-    Rerunning the command does not commit twice. The exit codes are the same as for `pay`: 3 means
-    that your legs are reserved and the counterparty has yet to commit.
+    Rerunning the command does not commit twice. The exit codes are the same as for `tallystick
+    pay`. Exit code 3 means that your funds are reserved and the counterparty has not committed yet.
     """
 
     async def commit_deal(wallet: Wallet) -> Outcome:
@@ -145,8 +145,8 @@ def cancel(
 ) -> None:
     """Withdraw your side of a deal before the counterparty commits.
 
-    Rerunning the command with the same terms shows the original result. If you have since committed
-    to the same terms again, pass --again to cancel the new commitment.
+    Rerunning the command with the same terms shows the original result. If you cancelled a deal and
+    then committed to the same terms again, pass --again to cancel the new commitment.
     """
 
     async def cancel_deal(wallet: Wallet) -> Outcome:

@@ -37,8 +37,8 @@ def verify(
 ) -> None:
     """Verify evidence of double-signing, using only the genesis file.
 
-    Works even if the validator set has changed, because the evidence file includes the validator
-    set changes since genesis. After the 64th validator set change, the command also needs
+    Verification works even if the validator set has changed, because the evidence file includes the
+    validator set changes since genesis. After the 64th validator set change, the command also needs
     trust.json.
 
     Exit codes: 0 if the evidence is valid, 1 if it is not.

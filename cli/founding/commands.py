@@ -113,7 +113,7 @@ def write_charter(
     ] = 86_400,
     as_json: Json = False,
 ) -> None:
-    """Start founding a network: write its terms and parties to EXCHANGE/charter.json."""
+    """Start a new network by writing its terms and founding parties to EXCHANGE/charter.json."""
     from tallystick.cli.founding.charter import CharterOptions, build_charter
     from tallystick.cli.founding.summary import describe_charter
 
@@ -152,7 +152,7 @@ def write_charter(
 
 
 def assemble(exchange: Exchange, as_json: Json = False) -> None:
-    """Check the charter and all descriptors, and write genesis.json and invitation.json.
+    """Check the charter and the founders' descriptors, and write genesis.json and invitation.json.
 
     The command needs no key and produces the same result for everyone who runs it.
     """
@@ -182,8 +182,9 @@ def countersign(
 ) -> None:
     """Assemble the genesis document yourself, show its terms, and sign it with your root keys.
 
-    First compare the founding fingerprint with every other party by telephone. Without this check,
-    anyone who relayed the files could have replaced a party's keys with their own.
+    Before you sign, call every other founder and confirm that you all see the same fingerprint.
+    Unless you compare fingerprints, anyone who relayed the files could have replaced a party's keys
+    with their own.
     """
     from tallystick.cli.founding.assembly import Countersignature
     from tallystick.cli.founding.party_folder import PartyFolder, sign_digest
@@ -270,7 +271,7 @@ def launch(
     password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
-    """Configure and start your node, upgrade the network, and replace your bank's public seed.
+    """Set up and start your node, upgrade the protocol, and replace your bank's initial seed.
 
     All founders run this command at about the same time, and exchange the files that it writes to
     EXCHANGE. If your bank is joining an existing network, the command waits until the bank is

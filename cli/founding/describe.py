@@ -104,8 +104,8 @@ def describe(
 ) -> None:
     """Create your institution's keys in a new folder, and write its signed descriptor.
 
-    The descriptor contains no secrets. Send it to the other founders, or to the governor and the
-    operators of a running network.
+    The descriptor contains no secrets. For a new network, send the descriptor to the other
+    founders. To join a running network, send the descriptor to its governor and node operators.
     """
     from tallystick.cli.founding.party_folder import DescriptorOptions, PartyFolder, PartySettings
 

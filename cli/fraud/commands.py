@@ -92,8 +92,8 @@ def check_model_library(context: typer.Context) -> None:
 
 @fraud_app.command("run")
 def run(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
-    """Score payments and serve score requests from nodes until SIGTERM. Logs JSON lines to standard
-    error.
+    """Score payments and serve score requests from nodes until SIGTERM. Logs are written to
+    standard error as JSON lines.
     """
     from tallystick.services.fraud.service import run_fraud
 
@@ -215,8 +215,8 @@ def evaluate(
     since: files.Since = "",
     alerts: files.Alerts = 0.5,
 ) -> None:
-    """Evaluate a model on a history file or, by default, on simulated payments that were used
-    neither for training nor for the model card."""
+    """Evaluate a fraud model on a payment history file. By default, the command uses simulated
+    payments that were not used to train the model or to produce its model card."""
 
     from tallystick.services.fraud.history_evaluation import (
         evaluate_history,

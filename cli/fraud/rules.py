@@ -84,7 +84,7 @@ def variables(as_json: Json = False) -> None:
 
 @monitoring_app.command("check")
 def check(file: RuleFile, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
-    """Validate a rule file. Exits with 1 and lists every error if it is invalid."""
+    """Validate a rule file. Lists every error and exits with 1 if the file is invalid."""
     with _list_rule_errors():
         _, draft = _load_workspace(config).read_draft(file)
     names = [rule.name for rule in draft.rules]
@@ -186,7 +186,7 @@ def activate(
     password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
-    """Activate rules that another officer proposed."""
+    """Activate monitoring rules that another compliance officer proposed."""
     with _list_rule_errors():
         store = (workspace := _load_workspace(config)).open_store(bank, name)
         store.activate(store.resolve_version(version), name, load_signer(keystore, password_file))

@@ -77,8 +77,8 @@ def import_(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Import a sanctions list. The fraud service then rescreens pending payments and the whole
-    payee directory. Run `fraud screening status` to see whether the list is active.
+    """Import a sanctions list. After the import, the fraud service rescreens pending payments and
+    the whole payee directory. Run `fraud screening status` to see whether the list is active.
     """
     if list_format is ListFormat.OPENSANCTIONS and not name:
         fail("OpenSanctions publishes many lists; name this one, for example --name eu")
@@ -139,7 +139,7 @@ def remove(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Deactivate a sanctions list. Its hits and their alerts are kept."""
+    """Deactivate a sanctions list. Existing hits against the list and their alerts are kept."""
 
     async def deactivate_list(books: Books, bank_id: int, _: FraudConfig) -> None:
         await books.database.write_durably(remove_list, bank_id, name.strip().lower(), unix_ms())
@@ -156,7 +156,7 @@ def status(
     as_json: Json = False,
 ) -> None:
     """Show the sanctions lists, whether they are active, and their hits. Exits with 1 unless the
-    whole payee directory has been screened against these lists.
+    whole payee directory has been screened against the sanctions lists shown.
     """
     from tallystick.services.fraud.screening.administration import BankStatus, read_bank_status
     from tallystick.services.fraud.screening.composition import open_screener
@@ -270,7 +270,7 @@ def set_(
     config: Config = DEFAULT_CONFIG,
     as_json: Json = False,
 ) -> None:
-    """Change your bank's settings for the review of hits. The access log records the change."""
+    """Change how your bank reviews sanctions hits. The access log records the change."""
 
     async def store_setting(books: Books, bank_id: int, _: FraudConfig) -> None:
         await books.database.write_durably(
@@ -284,7 +284,7 @@ def set_(
 
 @screening_app.command("payments")
 def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
-    """List the amounts blocked because of hits, with the commands to release or seize them."""
+    """List the funds blocked by sanctions hits, with the commands to release or seize them."""
 
     async def read_blocked_amounts(
         books: Books, bank_id: int, _: FraudConfig

@@ -67,9 +67,9 @@ def list_(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """List your bank's open hits, earliest deadline first.
+    """List your bank's open sanctions hits, earliest deadline first.
 
-    Your token needs the scopes compliance and read:own.
+    Your token needs the `compliance` and `read:own` scopes.
     """
     # Fetch one extra hit to detect whether there are more.
     page = reader.run(
@@ -90,7 +90,7 @@ def list_(
 
 @app.command()
 def show(case: Case, hit: Hit, *, reader: Reader, json: Json = False) -> None:
-    """Show a hit with the list entries that it matches, the reasons and earlier decisions."""
+    """Show a sanctions hit: which list entries matched and why, and any earlier decisions."""
     screening_hit = reader.run(lambda wallet: _find_hit(wallet, case, hit), key=False)
     if json:
         show_json(screening_hit)
@@ -129,10 +129,11 @@ def clear(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Clear a hit as a false positive. The party's payments then proceed, including any blocked
-    incoming payments.
+    """Clear a sanctions hit as a false positive. The cleared party's payments proceed, including
+    any blocked incoming payments.
 
-    Requires an officer's personal token. Your bank may require a second officer to run the command.
+    Requires an officer's personal token. If your bank requires dual approval, a second compliance
+    officer must also run the command.
     """
     _decide_hit(reader, case, hit, "cleared", reason, reverse=reverse, json=json)
 
@@ -150,8 +151,9 @@ def confirm(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Confirm a hit as a true match. The party's pending payments are rejected, and incoming
-    payments stay blocked. If the party is your customer, their accounts are frozen.
+    """Confirm a sanctions hit as a true match. The sanctioned party's pending payments are
+    rejected, and incoming payments stay blocked. If the sanctioned party is your customer, their
+    accounts are frozen.
     """
     _decide_hit(
         reader, case, hit, "confirmed", reason, no_freeze_reason, reverse=reverse, json=json
@@ -168,9 +170,10 @@ def return_(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Return an incoming payment blocked by a confirmed hit. The payer is not told the reason.
+    """Return an incoming payment blocked by a confirmed sanctions hit. The payer is not told why.
 
-    Requires an officer's personal token. Your bank may require a second officer to run the command.
+    Requires an officer's personal token. If your bank requires dual approval, a second compliance
+    officer must also run the command.
     """
     _decide_payment(reader, (case, hit, payment), reason, is_return=True, json=json)
 
@@ -185,9 +188,10 @@ def waive(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Allow a case to close even though a payment was not blocked, ended or returned on the ledger.
+    """Waive the requirement to block, reject or return a payment, so that its case can be closed.
 
-    Requires an officer's personal token. Your bank may require a second officer to run the command.
+    Requires an officer's personal token. If your bank requires dual approval, a second compliance
+    officer must also run the command.
     """
     _decide_payment(reader, (case, hit, payment), reason, is_return=False, json=json)
 

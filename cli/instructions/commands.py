@@ -46,9 +46,9 @@ def split(
     *,
     sender: Sending,
 ) -> None:
-    """Pay several accounts in one transaction. Either all of them are paid or none is.
+    """Pay several accounts in one transaction. Either all payees are paid or none are.
 
-    The exit codes are the same as for `pay`.
+    The exit codes are the same as for `tallystick pay`.
 
     \b
       tallystick split USD SELLER=90.00 PLATFORM=10.00 --id order-7 --as bank-a
@@ -82,8 +82,8 @@ def authorize(
 ) -> None:
     """Reserve funds that the payee can capture later.
 
-    The payer cannot revoke an authorization. The exit codes are the same as for `pay`. After a
-    successful authorization, the command exits with 3, because nothing has been paid yet.
+    The payer cannot revoke an authorization. The exit codes are the same as for `tallystick pay`.
+    After a successful authorization, the command exits with 3, because nothing has been paid yet.
     """
 
     until = timedelta(days=days)
@@ -102,7 +102,8 @@ def capture(
     """Capture all or part of an authorized amount.
 
     Without AMOUNT, the whole authorization is captured. Any uncaptured amount is returned to the
-    payer. Rerunning the command does not capture twice. The exit codes are the same as for `pay`.
+    payer. Rerunning the command does not capture twice. The exit codes are the same as for
+    `tallystick pay`.
 
     \b
       tallystick capture order-1001.txt 95.00 --as bank-b
@@ -123,10 +124,11 @@ def void(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """End an authorization and return its funds to the payer.
+    """Cancel an authorization and return its funds to the payer.
 
-    Rerunning the command shows the original result. If the payer has since authorized the same
-    request again, pass the new authorization, as listed by `tallystick authorizations`.
+    Rerunning the command shows the original result. If the payer authorized the same request again
+    after you voided it, find the new authorization with `tallystick authorizations` and pass that
+    instead.
     """
 
     async def call(wallet: Wallet) -> Outcome:
@@ -156,7 +158,7 @@ def authorizations(*, holder: Holder, json: Json = False) -> None:
 
 
 def redeem(amount: Amount, asset: Asset, *, sender: Sending) -> None:
-    """Destroy units of your own asset that you hold. Only the asset's issuer can redeem units."""
+    """Destroy units of an asset that you issued and hold. Only the issuer can redeem units."""
     sender.call(Wallet.redeem, amount, asset)
 
 

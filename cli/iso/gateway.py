@@ -32,7 +32,7 @@ Config = Annotated[Path, typer.Option("--config", help="Path to the gateway's is
 
 def run_iso(config: Config, as_json: Json = False) -> None:
     """Run the ISO 20022 gateway until SIGTERM: accept messages, make the payments and send
-    responses. Logs JSON lines to standard error.
+    responses. Logs are written to standard error as JSON lines.
     """
     BOOKS.require()
     from tallystick.services.iso.config import load_config
@@ -132,8 +132,9 @@ def create_gateway_descriptor(
     password_file: PasswordFile = None,
     as_json: Json = False,
 ) -> None:
-    """Create the descriptor file (card) that introduces this gateway to other banks, signed with
-    the bank's root key. The gateway descriptor contains no secrets. Send it to the other banks.
+    """Create the descriptor file that identifies this gateway to other banks, and sign it with your
+    bank's root key. The gateway descriptor contains no secrets. Send the descriptor to the other
+    banks.
     """
 
     with report_errors(as_json):
@@ -175,7 +176,7 @@ def trust_gateway(
     as_json: Json = False,
 ) -> None:
     """Trust another bank's gateway, so that this gateway can send messages to it. The descriptor
-    must be signed by that bank's root account.
+    must be signed by the root account of the bank that runs the gateway.
     """
 
     async def trust_or_list(admin: "GatewayAdmin") -> list[tuple[GatewayDescriptor, str]]:
@@ -205,7 +206,7 @@ def prove_message(
     payee's bank can create the proof, and a third party can check it offline with `tallystick
     receipt verify`.
 
-    The file contains the whole message, including names and accounts.
+    The proof file contains the whole message, including names and accounts.
     """
 
     _run_with_gateway(config, lambda admin: admin.write_message_proof(payment, out))
@@ -224,7 +225,8 @@ def trace_payment(
 ) -> None:
     """Print the processing steps of an outgoing or incoming payment, with UTC timestamps.
 
-    Reads only the bank's database, so the gateway can be stopped. Omits screening results.
+    The command reads only the bank's database, so it works even if the gateway is stopped. Omits
+    screening results.
     """
     traces = _run_with_gateway(config, lambda admin: admin.trace_payments(uetr.strip()))
     if not traces:

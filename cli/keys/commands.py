@@ -40,7 +40,7 @@ def new(
 ) -> None:
     """Generate a key in an encrypted file that only its owner can read, or inside a PKCS#11 token.
 
-    A key in a token cannot be exported and is never overwritten.
+    A key in a PKCS#11 token cannot be exported and is never overwritten.
     """
     source = parse_key_source(path)
     signer: LocalSigner | ExternalSigner

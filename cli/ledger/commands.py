@@ -218,8 +218,8 @@ def compare(
     key: KeyOption = None,
     as_json: Json = False,
 ) -> None:
-    """Find the first block, transaction and key at which two ledgers differ. Exits with 3 if the
-    two ledgers differ.
+    """Find the first block, transaction and state key at which two ledgers differ. Exits with 3 if
+    the two ledgers differ.
     """
     from tallystick.cli.ledger.compare import compare_ledgers
 

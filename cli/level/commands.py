@@ -100,14 +100,14 @@ def ready(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Check whether the validators are ready for a protocol level, or for all missing levels.
+    """Check whether the validators are ready for a protocol level, or for all remaining levels.
 
     Each validator signs a statement that it supports the level, valid for at most one hour. The
     network is not changed. Exits with 1 if too few validators are ready.
 
     If your node accepts only your bank's tokens, run `ready --latest --out FILE` and send the file
-    to the governor. With these options, the command exits with 0 if any validator signed for every
-    level.
+    to the governor. With `--latest --out`, the command exits with 0 if at least one validator has
+    signed a readiness statement for every level.
     """
     if latest == (level is not None):
         raise typer.BadParameter("specify either LEVEL or --latest")
@@ -152,8 +152,9 @@ def clients(
     """List recent clients that report an older protocol level or do not report one.
 
     Each node and books instance reports the clients it has seen in the last seven days, or since it
-    started if that is more recent. A bank sees only its own clients, and the governor sees all.
-    Exits with 1 if any outdated clients are found, and with 5 if no server lists its clients.
+    started if that is more recent. A bank sees only its own clients, but the network's governor
+    sees every bank's clients. Exits with 1 if any outdated clients are found, and with 5 if no
+    server lists its clients.
     """
 
     report = reader.run(
@@ -178,12 +179,13 @@ def raise_(
 ) -> None:
     """Upgrade the network to the next or the latest protocol level.
 
-    The governor's root account must sign. An upgrade applies from the next block and cannot be
-    undone. If too few validators are ready for a level, the command lists the missing ones and
-    exits with 1 without sending that upgrade.
+    The network's governor must sign with its root account. An upgrade applies from the next block
+    and cannot be undone. If too few validators are ready for a level, the command does not send
+    that upgrade. Instead, it lists the validators that are not ready and exits with 1.
 
     The command first warns about recent clients that may not understand the new level, but
-    continues with the upgrade. Run `network level clients` beforehand to see the same list.
+    continues with the upgrade. Run `network level clients` before the upgrade to list outdated
+    clients.
 
     With `--latest`, the command exits with 0 if the network is already at the latest level. If you
     combine `--latest` with `--approvals`, the approval file contains the next upgrade and all later

@@ -75,8 +75,9 @@ def simulate_file(
 ) -> None:
     """Simulate settling a payment file with the real ledger code, with and without netting.
 
-    The file needs the columns time, amount, and either payer and payee, or counterparty with a
-    direction or signed amounts. The columns date, currency, priority and status are optional.
+    The payment file must have `time` and `amount` columns. Identify the parties with `payer` and
+    `payee` columns, or with a `counterparty` column. With `counterparty`, add a `direction` column
+    or use signed amounts. The `date`, `currency`, `priority` and `status` columns are optional.
     """
     percents = _parse_liquidity_levels(levels)
     if chart is not None and chart.suffix.lower() != ".svg":

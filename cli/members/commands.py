@@ -56,7 +56,7 @@ def activate_spare(
     """Replace your bank's validator with a new node that uses the spare validator id reserved for
     your bank.
 
-    Your bank's root account must sign. No approval from other banks is needed. The command fails if
+    Sign with your bank's root account. No approval from other banks is needed. The command fails if
     the new validator set would have no quorum.
     """
     vote_key_bytes = _parse_hex(vote_key)
@@ -106,8 +106,8 @@ def change(
     """Change the validator set. The change starts a new epoch (a period with a fixed validator
     set).
 
-    The governor's root account must sign. The command fails if the new validator set would have no
-    quorum.
+    The network's governor must sign with its root account. The command fails if the new validator
+    set would have no quorum.
     """
     entries = []
     checkpoint_keys = []
@@ -147,10 +147,10 @@ def lift_limit(
     *,
     sender: Sending,
 ) -> None:
-    """Permit more than 64 validator set changes. The governor's root account must sign.
+    """Permit more than 64 validator set changes. Sign with the network governor's root account.
 
-    After the 65th change, software that supports only protocol level 6 or earlier cannot verify new
-    receipts or send payments. This cannot be undone.
+    After the 65th validator set change, software that supports only protocol level 6 or earlier
+    cannot verify new receipts or send payments. This cannot be undone.
     """
 
     def build_transaction(wallet: Wallet) -> Transaction:

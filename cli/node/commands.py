@@ -45,8 +45,8 @@ Join = Annotated[
 
 @node_app.command("run")
 def run(config: Config, join: Join = False, as_json: Json = False) -> None:
-    """Run a validator until SIGTERM. Logs JSON lines to standard error. Exits with 70 if the node
-    halts.
+    """Run a validator until SIGTERM. Logs are written to standard error as JSON lines. Exits with
+    70 if the node halts.
     """
     from tallystick.node.composition import compose_node
 
@@ -316,7 +316,8 @@ def _fail_unreachable(settings: NodeConfig, error: Exception) -> NoReturn:
 def reload(config: Config, as_json: Json = False) -> None:
     """Make a running node reload node.toml, and print the changes.
 
-    This has the same effect as SIGHUP, and works from any container that mounts the data folder.
+    The command has the same effect as SIGHUP, and works from any container that mounts the data
+    folder.
     """
     settings = load_node_settings(config, files=False)
     result = send_control_request(settings.data, "reload")

@@ -32,13 +32,13 @@ Wait = Annotated[
 
 
 def rekey(config: Config, wait: Wait = False, as_json: Json = False) -> None:
-    """Rotate the storage key to the `new_key` set in node.toml. If `new_key` is not set, rotate
-    only the data keys, which encrypt the stored rows.
+    """Rotate the storage key to the `new_key` set in node.toml. If `new_key` is not set, the
+    command rotates only the data keys, which encrypt the stored rows.
 
-    Afterwards only the new key can decrypt the data and the encrypted key files.
-    The node re-encrypts the stored rows with new
-    data keys gradually, a few rows per block. With `--wait`, the command waits until every row is
-    re-encrypted. The node can be running or stopped, and a crash at any point loses no data.
+    After the rotation, only the new storage key can decrypt the data and the encrypted key files.
+    The node re-encrypts the stored rows with new data keys gradually, a few rows per block. With
+    `--wait`, the command waits until every row is re-encrypted. The node can be running or stopped,
+    and a crash at any point loses no data.
     """
     settings = load_node_settings(config)
     keys = open_keys(settings.storage.sources, settings.source.parent)

@@ -29,8 +29,8 @@ def set_fallback(
 ) -> None:
     """Use another bank's validator as a fallback when your usual validator is down.
 
-    That validator's operator must first run `tallystick node host-bank --fallback`. The command
-    pins the TLS key that the ledger lists for the validator, and adds it to network.json.
+    The fallback validator's operator must first run `tallystick node host-bank --fallback`. The
+    command pins the TLS key that the ledger lists for the validator, and adds it to network.json.
     """
     if remove == bool(url) or not (remove or url.startswith("https://")):
         raise typer.BadParameter("pass either --url https://HOST:PORT or --remove")

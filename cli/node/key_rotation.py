@@ -38,7 +38,7 @@ _RESUME_HINT: Final = "Keep the .next key files, and run the same command again.
 def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) -> None:
     """Rotate a running validator's vote key (in a file or an HSM) and its checkpoint key.
 
-    Run this command on the node's machine, as the node's user. Your bank's root account must sign.
+    Run this command on the node's machine, as the node's user. Sign with your bank's root account.
     The old keys are destroyed once the validator has voted with the new ones. To finish a rotation
     that was interrupted or needed several signatures, run the command again.
     """

@@ -36,12 +36,12 @@ def replace_validator(
     timeout: Timeout = 60.0,
     json: Json = False,
 ) -> None:
-    """Replace your bank's lost or stopped validator with a new node that uses your spare id.
+    """Replace your bank's lost or stopped validator with a new node, using its spare validator id.
 
-    Creates the keys, sends the activation directly to the other validators, downloads the ledger,
-    and replaces the old node with the new one, including its entry in network.json. Your bank's
-    root account must sign. Run the command again to resume after an interruption or once the
-    approval file is signed.
+    The command creates the new node's keys and sends the activation transaction directly to the
+    other validators. After downloading the ledger, it replaces the old node and updates
+    network.json. Sign with your bank's root account. Run the command again to resume after an
+    interruption or once the approval file is signed.
     """
     from tallystick.cli.ledger.ledger_source import read_guard_record
     from tallystick.cli.ledger.progress_output import ProgressDisplay

@@ -155,8 +155,8 @@ def prepare(
     vote_key: VoteKey = "",
     as_json: Json = False,
 ) -> None:
-    """Create a new node's keys and configuration from an invitation, and the node descriptor for
-    the other banks and the governor.
+    """Create a new node's keys and configuration from an invitation. The command also writes a node
+    descriptor to send to the other banks and the network's governor.
     """
     from tallystick.cli.onboarding.node_setup import (
         CONFIG_ROOT,
@@ -267,8 +267,8 @@ def host_bank(
         bool, typer.Option("--withdraw", help="Stop accepting the bank's tokens.")
     ] = False,
 ) -> None:
-    """Let another bank use this validator. The node then accepts tokens issued by that bank, but
-    only for the bank's own accounts.
+    """Let another bank use this validator. The node accepts access tokens issued by the hosted
+    bank, but only for that bank's own accounts.
     """
     from tallystick.cli.onboarding.token_issuers import add_hosted_bank, remove_hosted_bank
 

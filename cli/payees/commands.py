@@ -134,7 +134,7 @@ def add(
     reader: Reader,
     json: Json = False,
 ) -> None:
-    """Add a payee to the directory."""
+    """Add a payee to your bank's payee directory."""
     fields = {"name": payee, "account": account, "iban": iban, "bic": bic, "number": number}
     details = {"customer_type": customer_type, "birth_date": birth_date, "country": country}
     fields |= {field: text for field, text in details.items() if text}
@@ -154,7 +154,7 @@ def add(
 
 @app.command()
 def remove(payee: Text, *, reader: Reader, json: Json = False) -> None:
-    """Remove a payee from the directory. Past payments still show the payee's name."""
+    """Remove a payee from the payee directory. Past payments still show the payee's name."""
 
     async def remove_payee(payees: Payees) -> KnownPayee:
         results = await payees.find([payee])

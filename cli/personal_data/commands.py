@@ -239,8 +239,8 @@ def repair(
     ] = False,
     as_json: Json = False,
 ) -> None:
-    """Reconcile the books database with the database of its encryption keys: finish incomplete
-    erasures of personal data, and rebuild the search index.
+    """Reconcile the books database with its encryption key database: finish incomplete erasures of
+    personal data, and rebuild the search index.
 
     The services may keep running.
     """

@@ -28,8 +28,9 @@ def certify(
     """Record an erasure certificate's SHA-256 hash on the ledger.
 
     The hash on the ledger proves that the erasure certificate was not backdated or altered. No
-    money moves. The command sends a key replacement that leaves the keys of the bank's account
-    unchanged, with the certificate's hash as the transaction's `id` and `payload_root`.
+    money moves. To record the hash, the command sends a key replacement transaction that leaves the
+    keys of the bank's account unchanged. The transaction's `id` and `payload_root` are both set to
+    the certificate's hash.
     """
     digest = sha256(certificate.read_bytes()).digest()
 

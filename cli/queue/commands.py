@@ -76,7 +76,8 @@ def pay(
 ) -> None:
     """Pay now if funds allow, and otherwise queue the payment.
 
-    The exit codes are the same as for `pay`. The command exits with 3 if the payment is queued.
+    The exit codes are the same as for `tallystick pay`. The command exits with 3 if the payment is
+    queued.
     """
     earliest_time = _parse_time_option(earliest, "--earliest", time())
     latest_time = _parse_time_option(latest, "--latest", time.max)
@@ -111,7 +112,7 @@ def show(
     holder: Holder,
     json: Json = False,
 ) -> None:
-    """List your bank's queue, front first. A proof shows that the list is complete."""
+    """List your bank's queued payments in order. A proof shows that the list is complete."""
 
     async def fetch_queue(wallet: Wallet) -> PaymentQueue:
         if not bank or (bank.isascii() and bank.isdigit()):
@@ -155,7 +156,7 @@ def wait_(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Wait for a queued payment's outcome. Exits with 3 if it is still queued after --timeout."""
+    """Wait for a queued payment's outcome. Exits with 3 if --timeout expires first."""
 
     async def wait_for_payment(wallet: Wallet) -> tuple[Outcome, Terms]:
         current_outcome = await wallet.fetch_outcome(_build_reference(wallet, payment, payer))
@@ -179,7 +180,7 @@ def cancel(
     timeout: Timeout = TIMEOUT_S,
     json: Json = False,
 ) -> None:
-    """Remove a payment from the queue. Exits with 1 if the payment had already ended."""
+    """Remove a payment from the queue. Exits with 1 if the payment is no longer queued."""
 
     async def cancel_payment(wallet: Wallet) -> Outcome:
         reference = _build_reference(wallet, payment, payer)
@@ -196,7 +197,7 @@ def priority_(
     *,
     sender: Sending,
 ) -> None:
-    """Change a queued payment's priority. It moves behind other payments with the new priority."""
+    """Change a queued payment's priority, placing it last among the payments with that priority."""
     sender.send(
         lambda wallet: wallet.set_priority(
             _build_reference(wallet, payment, payer),

@@ -110,7 +110,7 @@ def show(
 ) -> None:
     """Fetch and verify a receipt, and show the payment's outcome.
 
-    The exit codes are the same as for `pay`.
+    The exit codes are the same as for `tallystick pay`.
     """
     digest_bytes = _parse_digest(digest) if digest else None
 
@@ -153,7 +153,7 @@ def absent(
     timeout: Timeout = None,
     json: Json = False,
 ) -> None:
-    """Prove that a payment was never ordered and never can be.
+    """Prove that a payment was never included in a block and never can be.
 
     The ledger groups transactions into time periods by their deadlines. The proof is available once
     the period that contains the payment's deadline has ended. You must supply the original
@@ -222,11 +222,12 @@ def verify(
     Accepts receipts, non-inclusion proofs, statements with proofs and ISO 20022 message proofs, and
     shows each check.
 
-    A valid receipt may belong to a different payment. Pass the expected values, such as --payee and
-    --amount, to check that the payment matches them and has settled.
+    A receipt can be valid and yet describe a different payment from the one that you expect. Pass
+    the expected values, such as --payee and --amount, to check that the payment matches them and
+    has settled.
 
-    Exit codes: 0 if valid and final, 1 if invalid or unreadable, 3 if valid but interim (true at
-    its height, but not the final outcome).
+    Exit codes: 0 if valid and final, 1 if invalid or unreadable, 3 if the receipt is valid but
+    shows an interim state rather than the final outcome.
     """
     trusted_genesis = load_genesis_file(genesis)
     verifier = Verifier(trusted_genesis)

@@ -51,8 +51,9 @@ def freeze(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Permanently stop voting in the current generation, and write a signed report for the other
-    operators. Run this command on a stopped validator that still has its disk.
+    """Permanently stop this validator from voting in the views that precede the recovery (the
+    current generation). The command writes a signed report for the other operators. Run this
+    command on a stopped validator that still has its disk.
     """
     from tallystick.cli.recover.local_node import freeze_node
 
@@ -81,8 +82,9 @@ def plan(
     out: Annotated[Path, typer.Option("--out", help="Write the plan to this file.")],
     as_json: Json = False,
 ) -> None:
-    """Verify the survivors' reports, show the block from which the network resumes, and write the
-    plan. No keys are needed. The command fails if a final payment could be lost.
+    """Verify the surviving validators' reports, show the block from which the network will resume,
+    and write the recovery plan. No keys are needed. The command fails if a final payment could be
+    lost.
     """
     from tallystick.cli.ledger.ledger_source import read_genesis
 
@@ -103,9 +105,9 @@ def apply(
     config: Config,
     as_json: Json = False,
 ) -> None:
-    """Verify the recovery plan and prepare to resume from its block. Run this command on every
-    validator while it is stopped. A validator without a ledger first downloads one from the
-    surviving validators, which must be running.
+    """Verify the recovery plan and prepare the validator to resume from the block that the plan
+    specifies. Run this command on every validator while it is stopped. A validator without a ledger
+    first downloads one from the surviving validators, which must be running.
     """
     from tallystick.cli.recover.local_node import apply_recovery_plan
 

@@ -43,7 +43,7 @@ def run(
     as_json: Json = False,
 ) -> None:
     """Publish events until SIGTERM, resuming from the ledger position that is stored in Kafka. Logs
-    JSON lines to standard error.
+    are written to standard error as JSON lines.
     """
     from tallystick.services.relay.service import run_relay
 
@@ -62,8 +62,8 @@ def run(
 
 @relay_app.command("topics")
 def topics(config: Config) -> None:
-    """Print the commands that create the relay's topics, for clusters where the relay may not
-    create them.
+    """Print the commands that create the relay's topics, for clusters where the relay lacks
+    permission to create them.
     """
     from tallystick.services.relay.topics import format_create_commands
 

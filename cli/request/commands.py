@@ -186,7 +186,7 @@ def refund(
     """Refund a payment to its payer.
 
     Rerunning the command does not refund twice, and refunds never exceed the amount received. The
-    exit codes are the same as for `pay`.
+    exit codes are the same as for `tallystick pay`.
 
     \b
       tallystick refund 48210-17 --as bank-b
@@ -238,8 +238,9 @@ def badge(
     """Sign a payee credential that certifies who owns an account.
 
     The bank signs the payee credential, and the account holder uses it to create payment requests.
-    Verify the account holder's name before you sign, because payers rely on that name. Sign as the
-    bank's root account, or pass the account of the bank's credential signer with --account.
+    Verify the account holder's name before you sign, because payers rely on that name. Sign with
+    the bank's root account, or use --account to select the account that the bank has authorized to
+    sign payee credentials.
     """
 
     async def sign_credential(wallet: Wallet) -> PayeeCredential:

@@ -72,8 +72,9 @@ def request_cancel(
 ) -> None:
     """Cancel one of your payment requests, and void its open authorizations.
 
-    A payer who has the request can still send money. `request-status` then lists that payment as
-    too late, and you should refund it. Rerunning the command changes nothing.
+    A payer who already has the request can still pay it. `request-status` marks any payment made
+    after the cancellation as too late, and you should refund it. Rerunning the command changes
+    nothing.
 
     \b
     Exit codes:

@@ -55,7 +55,7 @@ def move(
     """Move your node, books service and gateway to a new address.
 
     Run this command on the machine that is reachable at the new address. A gateway's address must
-    be signed with your root keys. If those keys are offline, the command waits until
+    be signed with your root keys. If your root keys are offline, the command waits until
     setup-approval.json is signed. On timeout, the command exits with 3. Run it again to resume.
     """
     from tallystick.cli.bank.setup_command import EXIT_WAITING, set_up_bank

@@ -61,8 +61,9 @@ def refresh(
 ) -> None:
     """Approve the new addresses of validators, and of other banks' gateways.
 
-    The command reads the validator set from the ledger. Each address comes from a descriptor or
-    bank file signed by its owner. Running nodes and services apply the changes.
+    The command reads the validator set from the ledger. Each address comes from a node descriptor
+    or bank file that the address's owner has signed. Nodes and services apply the new addresses
+    without a restart.
     """
     approved: list[str] = []
 

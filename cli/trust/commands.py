@@ -34,8 +34,8 @@ def update_trust(
 ) -> None:
     """Fetch and verify the validator set changes, and store them in trust.json.
 
-    The file is stored in the same folder as genesis.json. After the 64th validator set change,
-    offline verification needs both files.
+    The trust.json file is stored in the same folder as genesis.json. After the 64th validator set
+    change, offline verification needs both genesis.json and trust.json.
     """
 
     async def fetch_changes(wallet: Wallet) -> tuple[Trust, int]:

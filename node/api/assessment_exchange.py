@@ -53,8 +53,8 @@ ROUTES: Final = RouteTable()
     ),
 )
 async def exchange_assessments(request: web.Request) -> web.Response:
-    """For a fraud service: deliver the attestations of one batch of payments, and wait for the next
-    batch. The response has status 204 if no payment arrives.
+    """Submit a fraud service's signed assessments (attestations) for one batch of payments, and
+    wait for the next batch. The node returns 204 if no new payment arrives during the wait.
     """
     dependencies = request.app[DEPENDENCIES]
     principal = request[PRINCIPAL]

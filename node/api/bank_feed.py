@@ -52,9 +52,9 @@ ROUTES: Final = RouteTable()
     served_by_observer=False,
 )
 async def get_feed(request: web.Request) -> web.Response:
-    """On a confidential network, get a range of certified blocks with only one bank's outcomes,
-    signed by this validator as complete. A bank's books service uses this route to follow the
-    ledger.
+    """On a confidential network, get a range of certified blocks with only one bank's transaction
+    outcomes. The validator signs the response to attest that none of the bank's outcomes are
+    missing. A bank's books service uses this route to follow the ledger.
 
     The response is a `BlockRangeResponse` that holds a `FeedPage`, or with `to` a
     `SignedFeedSummary`.

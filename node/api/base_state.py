@@ -67,8 +67,8 @@ async def get_base_state(request: web.Request) -> web.StreamResponse:
     served_by_observer=False,
 )
 async def get_feed_base_state(request: web.Request) -> web.Response:
-    """On a confidential network, get the part of the state that one bank's feed would show, as two
-    frames: a `BaseState`, and this validator's signature of it.
+    """On a confidential network, get the part of the ledger state that is visible in one bank's
+    feed. The response has two frames: a `BaseState` and this validator's signature over it.
     """
     dependencies = request.app[DEPENDENCIES]
     bank, height = parse_feed_bank(request), parse_height("at", request.query.get("at", ""))

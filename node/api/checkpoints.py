@@ -159,7 +159,7 @@ async def get_block_hashes(request: web.Request) -> web.Response:
 )
 async def get_epoch_steps(request: web.Request) -> web.Response:
     """Get up to 64 consecutive validator set changes, each certified by the validators that it
-    replaces. A node keeps all these changes, even if it prunes blocks.
+    replaces. A node retains every validator set change, even if it prunes blocks.
     """
     first_epoch = parse_height("from", request.query.get("from", "1"))
     if first_epoch == 0:

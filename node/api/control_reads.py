@@ -59,7 +59,8 @@ ROUTES: Final = RouteTable(query=READ, refusals=OWN_LOOKUP)
 @with_quorum_read
 async def get_limits(request: web.Request) -> schemas.LimitsResponse:
     """Get an account's limits and their usage, its reserved funds and its restrictions. A token
-    restricted to specific accounts gets only the visible limits and the reserved funds.
+    restricted to specific accounts can read only the reserved funds and the limits that are visible
+    to customers.
     """
     reader, account_id, account = _load_requested_account(request)
     principal = request[PRINCIPAL]
@@ -99,7 +100,7 @@ async def get_limits(request: web.Request) -> schemas.LimitsResponse:
 @with_quorum_read
 async def get_controls(request: web.Request) -> web.Response:
     """Get the compliance control records of an account and its customer, with proofs. Only the
-    account's bank and supervisors may read them.
+    account's bank and supervisors may read these compliance records.
     """
     signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)
@@ -147,8 +148,8 @@ def _respond_with_signed_controls(
 )
 @with_quorum_read
 async def get_pending_instruction(request: web.Request) -> web.Response:
-    """Get the state record of a pending instruction, with a proof. Parties other than the payer may
-    read only an open authorization or deal.
+    """Get the state record of a pending instruction, with a proof. A party other than the payer can
+    read the record only if it is an open authorization or deal.
     """
     signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)

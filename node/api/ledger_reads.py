@@ -181,8 +181,8 @@ async def _locate_rejected_transaction(
     served_by_observer=False,
 )
 async def find_used_ids(request: web.Request) -> schemas.IdsResponse:
-    """Check which ids an account has already used, for example before signing a list of payments
-    again.
+    """Check which payment ids an account has already used, for example before signing a list of
+    payments again.
     """
     principal = request[PRINCIPAL]
     account = AccountId(parse_path_bytes(request, "account", 20))

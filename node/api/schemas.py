@@ -102,8 +102,8 @@ class Batch(_Model):
 
 class ShortTransactionsResponse(TransactionsResponse):
     """A compact submission response that lists each batch once. In each entry of `results`, the
-    fields `holders` and `siblings` are empty. Their values are in the entry of `batches` that the
-    result's `batch` field identifies.
+    fields `holders` and `siblings` are empty. To find a result's `holders` and `siblings`, use its
+    `batch` field to look up the entry in `batches`.
     """
 
     batches: list[Batch]
@@ -167,7 +167,7 @@ class Balance(_Model):
 class Headroom(_Model):
     """An account's remaining AML limits for one asset, as of the certified block time. An asset is
     listed only if it has both a per-payment limit and a 24-hour limit. The account cannot send an
-    asset that is not listed.
+    asset that has no `Headroom` entry.
     """
 
     asset: str
@@ -408,8 +408,8 @@ class AwaitedMember(_Model):
 
 
 class WhyStalledResponse(_Model):
-    """The diagnosis of a consensus stall. If `stalled` is false, it describes the next expected
-    step.
+    """The diagnosis of a consensus stall. If `stalled` is false, the response describes the next
+    expected consensus step.
     """
 
     stalled: bool

@@ -129,8 +129,8 @@ def _describe_account(
 @with_quorum_read
 async def get_record(request: web.Request) -> web.Response:
     """Get a certified state record, or a proof that it does not exist, in the format that
-    `tallystick record verify` accepts. The scope `operate` gives access only to the record
-    `members`.
+    `tallystick record verify` accepts. A token with only the `operate` scope can read just the
+    `members` record (the validator set).
     """
     parts, principal = request.app[DEPENDENCIES], request[PRINCIPAL]
     key = parse_record_name(request.query.get("name", ""))

@@ -197,7 +197,8 @@ async def transfer_leadership(request: web.Request) -> schemas.HandOverResponse:
 )
 async def sign_level_readiness(request: web.Request) -> schemas.ReadyForLevelResponse:
     """Get this validator's signed statement that it is ready for a protocol level, which the
-    governor needs for an upgrade. With the `submit` scope, only the governor's token is accepted.
+    network's governor needs for an upgrade. The `submit` scope is sufficient only if the token
+    belongs to the network's governor.
 
     Without the `operate` scope, only the governor may request it, because nobody else can use it.
     """
@@ -265,7 +266,7 @@ async def get_readiness(request: web.Request) -> web.Response:
 @ROUTES.add("metrics", "GET /metrics", METRICS_READERS, media_types=METRICS_MEDIA_TYPES)
 async def get_metrics(request: web.Request) -> web.Response:
     """Get Prometheus metrics. The node can be configured to serve the metrics without a token on
-    loopback.
+    the loopback interface.
     """
     principal = request.get(PRINCIPAL)
     if principal is not None and principal.participant is not None and is_restricted(request):

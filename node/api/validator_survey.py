@@ -72,7 +72,7 @@ class ValidatorsResponse(_Model):
 
 
 class DescriptorsResponse(_Model):
-    """A MessagePack array of address descriptors. Verify each against the validator set."""
+    """A MessagePack array of address descriptors, each to be verified against the validator set."""
 
     descriptors: Hex
 

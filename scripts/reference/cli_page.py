@@ -51,16 +51,17 @@ Commands that send transactions, read the ledger or verify proofs use these exit
 | 6 | A node returned an invalid proof, or belongs to a different network. |
 | 130 | The command was interrupted before it sent anything. |
 
-After a command has sent a transaction, it exits with the code for the outcome, or with 3. This
-applies even if the command is interrupted or cannot write its output.
+After a command has sent a transaction, its exit code reports the transaction's outcome, or is 3 if
+the outcome is not yet known. The exit code reports the outcome even if the command is interrupted
+or cannot write its output.
 
 ## Errors
 
 With `--json`, standard output contains exactly one JSON document. For every command, an error has
-the form `{"error": {"code": …, "sentence": …, "hint": …}}`. If a server fails after it has
-printed its ready document, read the error on standard error.
+the form `{"error": {"code": …, "sentence": …, "hint": …}}`. If a server fails after printing the
+JSON document that says it is ready, the error goes to standard error.
 
-`code` is a reason code, another of the SDK's error codes, or one of these values.
+An error's `code` field contains a reason code, an SDK error code or one of the following values.
 
 | Code | Meaning |
 |---|---|
@@ -126,7 +127,7 @@ def _render_environment(visible_commands: dict[str, Command]) -> list[str]:
         for name, option in sorted(by_variable.items())
     ]
     return [
-        "Each variable supplies the value of an option. The command line takes precedence.",
+        "Each environment variable sets a command-line option. The command line takes precedence.",
         render_table(("Variable", "Option", "Description"), rows),
     ]
 
@@ -174,6 +175,8 @@ def _render_command(
 ) -> list[str]:
     arguments, options = _list_parameters(command, "argument"), _list_option_rows(command)
     shared = ", ".join(row[0].replace(", ", "/") for row in options if row in shared_rows)
+    noun = "options" if ", " in shared else "option"
+    shared = " and ".join(shared.rsplit(", ", 1))
     subcommands = _render_index(path, visible_commands)
     usage = [path, *["[OPTIONS]"] * bool(options), *map(_argument_usage, arguments)]
     return [
@@ -192,7 +195,9 @@ def _render_command(
             ],
         ),
         render_table(_OPTION_COLUMNS, [row for row in options if row not in shared_rows]),
-        wrap(f"[Shared options](#shared-options): {shared}.") if shared else "",
+        wrap(f"This command accepts the [shared {noun}](#shared-options) {shared}.")
+        if shared
+        else "",
         to_markdown(inspect.cleandoc(command.epilog or ""), "text"),
     ]
 

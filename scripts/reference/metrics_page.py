@@ -55,8 +55,8 @@ Every Tallystick server exports Prometheus metrics at `/metrics`. This page list
 each server. [Monitoring](../operations/monitoring.md) explains how to collect them, and the
 [alert runbooks](../operations/alarms.md) explain the alerts that use them.
 
-A histogram is exported as three series, with the suffixes `_bucket`, `_count` and `_sum`. A metric
-of an optional feature appears only if that feature is configured."""
+A histogram is exported as three series, with the suffixes `_bucket`, `_count` and `_sum`. Metrics
+for an optional feature appear only if that feature is configured."""
 
 PROCESS: Final = """\
 ## Process metrics

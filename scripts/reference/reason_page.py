@@ -25,14 +25,15 @@ IN_RECEIPTS: Final = """\
 ## Reasons in receipts
 
 The ledger records these codes when it executes a transaction, and they appear in the transaction's
-receipt. A node can also return `UNKNOWN_ACCOUNT` and `WRONG_KEYS` before ordering."""
+receipt. A node can also return `UNKNOWN_ACCOUNT` and `WRONG_KEYS` at submission, before the
+transaction is included in a block."""
 
 OTHERS: Final = f"""\
 ## Server failures
 
-Unlike the other reason codes, `INTERNAL` and `UNAVAILABLE` have no number. After either error, a
-submitted transaction may or may not have been accepted. Send the same signed transaction again, or
-look it up by account and id.
+Unlike the other reason codes, `INTERNAL` and `UNAVAILABLE` have no number. After `INTERNAL` or
+`UNAVAILABLE`, a submitted transaction may or may not have been accepted. Send the same signed
+transaction again, or look it up by account and id.
 
 | Code | HTTP status | Meaning |
 |---|---|---|
@@ -42,8 +43,8 @@ look it up by account and id.
 ## Codes from later releases
 
 Reason numbers of {FIRST_BY_NUMBER} and above are reserved for later releases. A receipt verifier
-accepts a receipt whose reason number is in this reserved range. If the verifier does not know the
-number, it reports a code such as `REASON_{FIRST_BY_NUMBER}`."""
+accepts a receipt whose reason number is reserved for a later release. If the verifier does not
+recognize a reason number, it reports a code such as `REASON_{FIRST_BY_NUMBER}`."""
 
 
 def generate() -> str:

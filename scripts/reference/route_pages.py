@@ -31,9 +31,9 @@ from tallystick.services.iso import api as gateway_api
 Json = dict[str, Any]
 
 _CONVENTIONS: Final = """\
-The caller's access token needs at least one of the scopes that a route lists. The page
-[Reason codes](reason-codes.md) explains the error codes. The server also describes these routes in
-OpenAPI 3.1 format at `GET /openapi.json`."""
+The caller's access token needs at least one of the scopes that a route lists. See [Reason
+codes](reason-codes.md) for the meaning of each error code. The server also describes these routes
+in OpenAPI 3.1 format at `GET /openapi.json`."""
 _NODE: Final = """\
 This page lists every HTTP route of a node. See [Node API](node-api.md) for authentication, errors,
 limits and examples.
@@ -101,7 +101,7 @@ def _render_route(route: Route, operation: Json) -> Iterator[str]:
     yield wrap(escape(route.summary))
     details = [
         f"**Token scopes:** {_describe_scopes(route)}",
-        f"**Route name:** Rate limit settings and metric labels call this route `{route.name}`.",
+        f"**Route name:** In metrics and rate limit settings, this route is named `{route.name}`.",
     ]
     if route.request:
         details.append(f"**Request body:** {_model_link(route.request.__name__)}")
@@ -142,12 +142,13 @@ def _describe_pattern(parameter: Json) -> str:
 
 def _describe_scopes(route: Route) -> str:
     if route.scopes is None:
-        return "none; the route does not require a token"
-    scopes = join_code_spans(sorted(scope.value for scope in route.scopes))
+        return "This route does not require an access token."
+    *others, last = sorted(scope.value for scope in route.scopes)
+    scopes = f"{join_code_spans(others)} or `{last}`" if others else f"`{last}`"
     payer_note = (
-        ". A token with both `submit` and `read:accounts` can also read its accounts' payments."
+        " A token with both `submit` and `read:accounts` can also read its own accounts' payments."
     )
-    return "any one of " * (len(route.scopes) > 1) + scopes + payer_note * route.for_payer
+    return f"The access token must have the {scopes} scope." + payer_note * route.for_payer
 
 
 def _model_link(name: str) -> str:

@@ -29,7 +29,7 @@ FILES: Final[tuple[tuple[str, type, str], ...]] = (
 )
 
 INTRODUCTION: Final = """\
-Each server reads its settings from one TOML file. This page lists every setting of these files.
+Each server reads its settings from one TOML file. This page lists the settings in each file.
 
 - A relative path is resolved against the folder that contains the settings file.
 - An unknown setting is an error. The server reports all errors in the file together.

@@ -62,7 +62,7 @@ def build_clients_route(handler: Handler) -> Route:
         "clients",
         frozenset({Scope.READ_OWN, Scope.READ_ALL, Scope.OPERATE}),
         f"List the recent clients whose `{LEVEL_HEADER}` header was missing or named an older "
-        "protocol level. Every bank except the governor sees only its own clients.",
+        "protocol level. The network's governor sees all clients; other banks see only their own.",
         OutdatedClientsResponse,
         refusals=(RejectReason.NOT_READY,),
     )

@@ -28,7 +28,7 @@ class Problem(BaseModel):
 
 
 class HealthResponse(BaseModel):
-    """The response of a successful liveness check."""
+    """The response to a successful liveness check."""
 
     model_config = ConfigDict(extra="forbid", frozen=True)
 

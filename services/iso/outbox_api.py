@@ -40,7 +40,7 @@ class _FetchQuery(BaseModel):
 
 
 class OutboxMessage(BaseModel):
-    """A message for the payment hub."""
+    """An ISO 20022 message that is waiting for your bank's payment hub to fetch it."""
 
     id: str = Field(
         description="The message id, which stays the same on redelivery. Use it to detect duplicates."
@@ -65,7 +65,7 @@ class OutboxAcknowledgement(BaseModel):
 
 
 class AcknowledgedCount(BaseModel):
-    """The number of messages that were still in the outbox."""
+    """The number of messages that the acknowledgement removed from the outbox."""
 
     acknowledged: int
 
@@ -82,8 +82,8 @@ class AcknowledgedCount(BaseModel):
     },
 )
 async def _fetch_messages(request: web.Request) -> OutboxPage:
-    """Fetch responses, other banks' messages and notifications. Each message is returned until you
-    acknowledge it.
+    """Fetch responses, other banks' messages and notifications. A message stays in the outbox, and
+    is returned again, until you acknowledge it.
     """
     outbox = _get_outbox(request)
     try:

@@ -90,7 +90,7 @@ class Accounts(Model):
 
 class Totals(Model):
     """A period's totals in one asset: opening + in - out - reserved change = closing. `in_minor`
-    and `out_minor` count settled payments.
+    and `out_minor` are the totals of settled incoming and outgoing payments.
     """
 
     asset: str

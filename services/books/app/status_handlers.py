@@ -224,14 +224,16 @@ async def report_readiness(
 
 @ROUTES.add("readyz", "GET /readyz", None, response=schemas.Ready, query=READINESS_QUERY)
 async def readyz(request: web.Request) -> web.Response:
-    """Readiness check. Returns 200 and the lag if the service is up to date, otherwise 503."""
+    """Readiness check. Returns 200 with the indexing lag if the service is up to date, and 503 if
+    it is not."""
     deps = request.app[BOOKS]
     return await report_readiness(request, deps.books, deps.now_ms(), deps.ready_lag_ms)
 
 
 @ROUTES.add("metrics", "GET /metrics", METRICS_READERS, media_types=METRICS_MEDIA_TYPES)
 async def get_metrics(request: web.Request) -> web.Response:
-    """Get Prometheus metrics. The configuration can allow unauthenticated access on loopback."""
+    """Get Prometheus metrics. The service can be configured to serve metrics without a token on the
+    loopback interface."""
     deps = request.app[BOOKS]
     gauges = request.app[GAUGES]
     try:

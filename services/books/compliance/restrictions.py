@@ -52,7 +52,7 @@ _CAUSES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class IndexedRestriction:
-    """The state of a restriction after a change. `flags` is empty if the change lifted it."""
+    """The state of a restriction after a change. `flags` is empty if the restriction was lifted."""
 
     place: LedgerPosition
     time_ms: int

@@ -84,7 +84,7 @@ async def import_payee_file(page_request: PageRequest) -> web.StreamResponse:
 
 @PAGES.add("POST /payees/remove")
 async def remove_payee(page_request: PageRequest) -> web.StreamResponse:
-    """Remove a payee from the directory. Past payments still show the payee's name."""
+    """Remove a payee from the payee directory. Past payments still show the payee's name."""
     form = await read_submit_form(page_request)
     payee_id = form.get("id", "")
     if len(payee_id) != 32 or not set(payee_id) <= set("0123456789abcdef"):

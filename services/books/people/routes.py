@@ -28,7 +28,7 @@ InputText = Annotated[str, StringConstraints(max_length=TEXT_MAX)]
 
 
 class NewPayee(Model):
-    """A payee to add to the directory, as entered by a user."""
+    """A payee to add to the payee directory, as entered by a user."""
 
     name: InputText
     account: InputText
@@ -72,8 +72,8 @@ class WrongPayee(Model):
 
 
 class AddedPayees(Model):
-    """The result of adding payees. If any payee is invalid, the field `wrong` lists it and the
-    directory is unchanged."""
+    """The result of adding payees. If any payee is invalid, it is listed in the `wrong` field and
+    no payees are added."""
 
     added: int
     known: int
@@ -113,7 +113,7 @@ class WantedPayees(Model):
 
 
 class MeantPayees(Model):
-    """The payees that match one search text. If several payees match, the user must choose one."""
+    """The payees that match one search term. If several payees match, the user must choose one."""
 
     payees: list[Payee]
     fault: str

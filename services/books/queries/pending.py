@@ -87,7 +87,7 @@ class Mismatch(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PendingPayment:
-    """An open authorization, the first side of a deal, or a queued payment."""
+    """An open authorization, a deal that is waiting for its counterparty, or a queued payment."""
 
     place: LedgerPosition
     time_ms: int

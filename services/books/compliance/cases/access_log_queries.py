@@ -44,7 +44,7 @@ class AccessQuery:
 
 @dataclass(frozen=True, slots=True)
 class AccessLogEntry:
-    """An entry of the access log."""
+    """An entry in the access log."""
 
     number: int
     time_ms: int

@@ -59,8 +59,8 @@ def parse_period(request: web.Request, query: Mapping[str, str]) -> Period:
     },
 )
 async def list_access_log(request: web.Request) -> web.Response:
-    """List your organization's sign-ins, views of personal data and decisions. Also requires
-    read:own or read:all.
+    """List your organization's access log, which records sign-ins, decisions and access to personal
+    data. The token must also have the `read:own` or `read:all` scope.
     """
     deps = request.app[BOOKS]
     viewer = get_viewer(request)
@@ -82,7 +82,8 @@ async def list_access_log(request: web.Request) -> web.Response:
     query={"head": "A `head` value that you saved earlier. The log must still contain it."},
 )
 async def verify_access_log(request: web.Request) -> web.Response:
-    """Verify your organization's access log and case history. Also requires read:own or read:all.
+    """Verify your organization's access log and case history. The token must also have the
+    `read:own` or `read:all` scope.
 
     This reads the whole log, so it counts as an export.
     """

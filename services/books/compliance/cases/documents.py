@@ -15,7 +15,7 @@ HitState: TypeAlias = Annotated[str, openapi_enum("open", "cleared", "confirmed"
 
 
 class CaseAlertCount(Struct, frozen=True, kw_only=True):
-    """The number of a case's alerts that one rule, list or model raised."""
+    """The number of alerts in a case that came from one rule, sanctions list or fraud model."""
 
     source: AlertSource
     title: str
@@ -46,7 +46,7 @@ class CaseSummary(Struct, frozen=True, kw_only=True):
 
 
 class PageOfCaseSummaries(Struct, frozen=True, kw_only=True):
-    """One page of cases. Open cases are sorted by deadline, and other lists newest first."""
+    """One page of cases. Open cases are listed by deadline, and other lists are newest first."""
 
     cases: list[CaseSummary]
     total: int
@@ -93,7 +93,7 @@ class CaseListVersion(Struct, frozen=True, kw_only=True):
 
 
 class CaseHit(Struct, frozen=True, kw_only=True):
-    """A sanctions hit. Its alerts describe the party and the list entries."""
+    """A sanctions hit, whose alerts describe the screened party and the matching list entries."""
 
     id: Hex
     state: HitState
@@ -113,7 +113,7 @@ class CaseHit(Struct, frozen=True, kw_only=True):
 
 
 class CaseStoppedPayment(Struct, frozen=True, kw_only=True):
-    """A payment with a sanctions hit: incoming, or outgoing with enforcement still incomplete."""
+    """A payment with a sanctions hit. Outgoing payments appear only until the hit is enforced."""
 
     reference: Hex
     """The payment's digest, under which its amount is blocked."""
@@ -138,7 +138,7 @@ class CaseStoppedPayment(Struct, frozen=True, kw_only=True):
 
 
 class CaseLedgerEvent(Struct, frozen=True, kw_only=True):
-    """A freeze, seizure or release on the ledger that one of the case's hits caused."""
+    """A freeze, seizure or release of funds on the ledger, caused by a case's sanctions hit."""
 
     kind: LedgerEventKind
     time_ms: int
@@ -148,7 +148,7 @@ class CaseLedgerEvent(Struct, frozen=True, kw_only=True):
 
 
 class CaseEvent(Struct, frozen=True, kw_only=True):
-    """An entry of a case's history."""
+    """An entry in the history of a compliance case."""
 
     number: int
     kind: EventKind
@@ -184,7 +184,7 @@ class CaseAssetFlow(Struct, frozen=True, kw_only=True):
 
 
 class CaseMoneyFlow(Struct, frozen=True, kw_only=True):
-    """The customer's settled payments, from 30 days before the first alert."""
+    """The customer's settled payments, starting 30 days before the case's first alert."""
 
     from_ms: int
     to_ms: int
@@ -194,7 +194,7 @@ class CaseMoneyFlow(Struct, frozen=True, kw_only=True):
 
 
 class CaseFile(CaseSummary, frozen=True, kw_only=True):
-    """A case with its alerts, history and money flow."""
+    """A compliance case with its alerts, its history and the customer's flow of funds."""
 
     accounts: list[Hex]
     alerts: list[CaseAlert]
@@ -208,12 +208,12 @@ class CaseFile(CaseSummary, frozen=True, kw_only=True):
 
 
 class OpenedCase(Struct, frozen=True, kw_only=True):
-    """The number of a new case, or of the customer's case that was already open."""
+    """The case number of the new case, or of the customer's existing open case."""
 
     number: int
 
 
 class CaseVersion(Struct, frozen=True, kw_only=True):
-    """The version of a case after a change."""
+    """The new version number of a compliance case after an update."""
 
     version: int

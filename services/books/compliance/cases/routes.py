@@ -61,7 +61,7 @@ _Number = Annotated[StrictInt, Field(ge=0, lt=2**53)]
 
 
 class NewCase(Model):
-    """A request to open a case without an alert."""
+    """A request to open a compliance case manually, without an alert."""
 
     account: str
     reason: str
@@ -103,7 +103,7 @@ class NewCaseEvent(Model):
     refusals=_LIST_REFUSALS,
 )
 async def get_cases(request: web.Request) -> documents.PageOfCaseSummaries:
-    """List your bank's compliance cases. Also requires read:own.
+    """List your bank's compliance cases. The token must also have the `read:own` scope.
 
     The list includes the alerts that have just been raised.
     """
@@ -129,8 +129,8 @@ async def get_cases(request: web.Request) -> documents.PageOfCaseSummaries:
     refusals=(*SEARCH_REFUSALS, RejectReason.FOREIGN_ACCOUNT),
 )
 async def create_case(request: web.Request) -> documents.OpenedCase:
-    """Open a case on an account, or add the reason to the customer's open case. Also requires
-    read:own.
+    """Open a compliance case for an account. If the customer already has an open case, your
+    `reason` is added to that case instead. The token must also have the `read:own` scope.
     """
     deps = request.app[BOOKS]
     officer = _require_officer(request)
@@ -142,7 +142,8 @@ async def create_case(request: web.Request) -> documents.OpenedCase:
 
 @ROUTES.add("get_case", "GET /v1/cases/{number}", OFFICERS, query={})
 async def get_case(request: web.Request) -> documents.CaseFile:
-    """Get a case with its alerts, history and money flow. Also requires read:own."""
+    """Get a compliance case with its alerts, its history and the customer's flow of funds. The
+    token must also have the `read:own` scope."""
     deps = request.app[BOOKS]
     officer = _require_officer(request)
     number = parse_case_number(request.match_info["number"])
@@ -161,8 +162,8 @@ async def get_case(request: web.Request) -> documents.CaseFile:
     refusals=LOOKUP_REFUSALS,
 )
 async def create_case_event(request: web.Request) -> documents.CaseVersion:
-    """Append a note, an owner, a deadline or a decision to a case's history. Also requires
-    read:own.
+    """Append a note, an owner, a deadline or a decision to a case's history. The token must also
+    have the `read:own` scope.
 
     The event is durable before the response is sent.
     """
@@ -178,8 +179,8 @@ async def create_case_event(request: web.Request) -> documents.CaseVersion:
     "export_case", "GET /v1/cases/{number}/export", OFFICERS, media_types=("application/zip",)
 )
 async def download_case(request: web.Request) -> web.Response:
-    """Download a case and its receipts as a ZIP archive for offline verification. Also requires
-    read:own.
+    """Download a case and its receipts as a ZIP archive for offline verification. The token must
+    also have the `read:own` scope.
     """
     return await send_case_export(request, _require_officer(request))
 
@@ -192,7 +193,8 @@ async def download_case(request: web.Request) -> web.Response:
     media_types=(XLSX_CONTENT_TYPE, "text/csv"),
 )
 async def download_case_table(request: web.Request) -> web.StreamResponse:
-    """Download your bank's alerts or decisions as a spreadsheet. Also requires read:own."""
+    """Download your bank's alerts or decisions as a spreadsheet. The token must also have the
+    `read:own` scope."""
     officer = _require_officer(request)
     query = request[QUERY]
     return await send_case_sheet(request, officer, parse_period(request, query))

@@ -85,7 +85,7 @@ EVENT_NAMES: Final[Mapping[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class AlertCount:
-    """The number of a case's alerts that one rule, list or model raised."""
+    """The number of alerts in a case that came from one rule, sanctions list or fraud model."""
 
     source: AlertSource
     title: str
@@ -186,7 +186,7 @@ class HitView:
 
 @dataclass(frozen=True, slots=True)
 class StoppedPaymentView:
-    """A payment with a sanctions hit: incoming, or outgoing with enforcement still incomplete."""
+    """A payment with a sanctions hit. Outgoing payments appear only until the hit is enforced."""
 
     reference: str
     """The payment's digest in hex, under which its amount is blocked."""

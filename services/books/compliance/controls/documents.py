@@ -68,7 +68,7 @@ class LimitSets(Struct, frozen=True, kw_only=True):
 
 
 class BankRoleChange(Struct, frozen=True, kw_only=True):
-    """An assignment of a bank's role. A holder is null while the role is vacant."""
+    """A change in who holds a bank role. `holder` or `holder_before` is null for a vacant role."""
 
     place: PlaceText
     time_ms: int
@@ -89,7 +89,7 @@ class BankRoleChanges(Struct, frozen=True, kw_only=True):
 
 
 class Restriction(Struct, frozen=True, kw_only=True):
-    """The state of a restriction after a change. `flags` is empty if the change lifted it."""
+    """The state of a restriction after a change. `flags` is empty if the restriction was lifted."""
 
     place: PlaceText
     time_ms: int
@@ -139,7 +139,7 @@ class IncomingFinding(Struct, frozen=True, kw_only=True):
 
 
 class IncomingFindings(Struct, frozen=True, kw_only=True):
-    """One page of findings on incoming payments, newest first."""
+    """One page of AML findings on incoming payments, newest first."""
 
     findings: list[IncomingFinding]
     next: PlaceText | None
@@ -170,7 +170,7 @@ class LimitReplayTotal(Struct, frozen=True, kw_only=True):
 
 
 class LimitReplayDifference(Struct, frozen=True, kw_only=True):
-    """A payment with a different result under the proposed limits."""
+    """A past payment that would have had a different result under the proposed limits."""
 
     place: PlaceText
     time_ms: int
@@ -192,7 +192,7 @@ class LimitReplayDifference(Struct, frozen=True, kw_only=True):
 
 
 class LimitReplayOmission(Struct, frozen=True, kw_only=True):
-    """The number of payments for which the replay skipped the proposed limits on one measure."""
+    """The number of payments not replayed against one type of proposed limit (`measure`)."""
 
     measure: str
     payments: int

@@ -76,7 +76,7 @@ _STOP_REASONS: Final = (RejectReason.DECLINED.number, RejectReason.LIMIT_EXCEEDE
 
 
 class Difference(NamedTuple):
-    """A payment with a different result under the proposed limits."""
+    """A past payment that would have had a different result under the proposed limits."""
 
     payment: IndexedPayment
     """The payment's first leg in the asset."""

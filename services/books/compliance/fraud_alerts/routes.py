@@ -106,7 +106,7 @@ async def get_fraud_alert(request: web.Request) -> documents.OneNotice:
 )
 async def put_disposition(request: web.Request) -> web.Response:
     """Record whether a flagged payment was fraud. Any previous decision stays in the fraud alert's
-    history. Also requires read:own or read:all.
+    history. The token must also have the `read:own` or `read:all` scope.
 
     The disposition is durable before the response is sent.
     """

@@ -41,7 +41,7 @@ class BatchLine(Model):
 
 
 class NewBatch(Model):
-    """The payments of a file, from one account."""
+    """A batch of payments to approve, all from one payment file and one payer account."""
 
     name: Annotated[str, Field(max_length=1_024)]
     lines: list[BatchLine]
@@ -66,7 +66,7 @@ class BatchSignatures(Model):
 
 
 class BatchDecline(Model):
-    """The approvals to decline, and why."""
+    """A request to decline several approvals, with the reason for declining them."""
 
     approvals: Annotated[list[ApprovalId], Field(max_length=BATCH_MAX)]
     reason: str
@@ -108,8 +108,8 @@ async def get_approval_batch(request: web.Request) -> PageOfApprovals:
     refusals=ACCOUNT_REFUSALS,
 )
 async def prepare_approval_batch(request: web.Request) -> BatchId:
-    """Prepare a payment file for approval as a whole. The request is idempotent. Also requires
-    read:own or read:accounts.
+    """Prepare all payments in a file for approval as one batch. The request is idempotent. The
+    token must also have the `read:own` or `read:accounts` scope.
     """
     body = await parse_json_body(request, NewBatch)
     lines = [
@@ -134,8 +134,9 @@ async def prepare_approval_batch(request: web.Request) -> BatchId:
     request=BatchSignatures,
 )
 async def sign_approval_batch(request: web.Request) -> BatchId:
-    """Sign several approvals atomically. For a payment file, sign every line that awaits approval.
-    Then fetch the batch and submit the signed transactions.
+    """Sign several approvals atomically. If the batch is a payment file, include a signature for
+    every payment that awaits approval. After signing, fetch the batch and submit the signed
+    transactions.
     """
     body = await parse_json_body(request, BatchSignatures)
     signatures = {
@@ -154,7 +155,8 @@ async def sign_approval_batch(request: web.Request) -> BatchId:
     request=BatchDecline,
 )
 async def decline_approval_batch(request: web.Request) -> BatchId:
-    """Decline several approvals atomically. For a payment file, list every waiting line."""
+    """Decline several approvals atomically. If the batch is a payment file, the request must
+    include every payment that awaits approval."""
     body = await parse_json_body(request, BatchDecline)
     digests = [bytes.fromhex(approval) for approval in body.approvals]
     batch = await batches.decline_batch(

@@ -49,7 +49,8 @@ class ApprovalStep(Model):
 
 
 class ApprovalMessage(Model):
-    """The ISO 20022 message of a gateway payment. The transaction commits to its salted hash."""
+    """The ISO 20022 message of a gateway payment. The transaction commits to a salted hash of the
+    message."""
 
     document: str
     salt: Hex
@@ -175,8 +176,8 @@ async def get_approval(request: web.Request) -> Approval:
     refusals=ACCOUNT_REFUSALS,
 )
 async def prepare_approval(request: web.Request) -> Approval:
-    """Prepare a transaction for approval. The request is idempotent. Also requires read:own or
-    read:accounts.
+    """Prepare a transaction for approval. The request is idempotent. The token must also have the
+    `read:own` or `read:accounts` scope.
     """
     body = await parse_json_body(request, NewApproval)
     transaction = decode_prepared_transaction(body.transaction)
@@ -190,8 +191,9 @@ async def prepare_approval(request: web.Request) -> Approval:
     "sign_approval", "POST /v1/approvals/{approval}/signatures", SIGNERS, request=ApprovalSignature
 )
 async def sign_approval(request: web.Request) -> Approval:
-    """Sign an approval. If yours is the last required signature, submit the returned transaction.
-    Also requires read:own or read:accounts.
+    """Sign an approval. If your signature is the last one required, the response contains the
+    signed transaction, which you must then submit. The token must also have the `read:own` or
+    `read:accounts` scope.
     """
     body = await parse_json_body(request, ApprovalSignature)
     view = await build_actions(request).approve(
@@ -205,7 +207,8 @@ async def sign_approval(request: web.Request) -> Approval:
     "decline_approval", "POST /v1/approvals/{approval}/decline", SIGNERS, request=ApprovalDecline
 )
 async def decline_approval(request: web.Request) -> Approval:
-    """Decline an approval that still lacks signatures. Also requires read:own or read:accounts."""
+    """Decline an approval that still lacks signatures. The token must also have the `read:own` or
+    `read:accounts` scope."""
     body = await parse_json_body(request, ApprovalDecline)
     view = await build_actions(request).decline(request.match_info["approval"], body.reason)
     return serialize_approval(view)

@@ -42,7 +42,7 @@ class PendingLeg(Struct, frozen=True, kw_only=True):
 
 
 class TermDifference(Struct, frozen=True, kw_only=True):
-    """One difference between the committed terms and those that the counterparty offered."""
+    """One difference between a deal's committed terms and those that the counterparty offered."""
 
     field: Annotated[
         str, openapi_enum("settle_by_ms", "leg", "payer", "payee", "asset", "amount_minor")
@@ -53,14 +53,14 @@ class TermDifference(Struct, frozen=True, kw_only=True):
 
 
 class Mismatch(Struct, frozen=True, kw_only=True):
-    """The counterparty's latest attempt that was rejected with TERMS_DIFFER."""
+    """The counterparty's latest deal commitment that was rejected with `TERMS_DIFFER`."""
 
     place: PlaceText
     differences: list[TermDifference]
 
 
 class PendingPayment(Struct, frozen=True, kw_only=True):
-    """An open authorization, the first side of a deal, or a queued payment."""
+    """An open authorization, a deal that is waiting for its counterparty, or a queued payment."""
 
     place: PlaceText
     time_ms: int

@@ -26,7 +26,7 @@ from tallystick.services.books.queries.pending import PendingQuery, list_pending
 
 
 class ProcessingPayment(Struct, frozen=True, kw_only=True):
-    """A payment for the request that is in a block but is not final yet. It may still fail."""
+    """A payment for a payment request that is in a block but is not final and may still fail."""
 
     asset: str
     exponent: int

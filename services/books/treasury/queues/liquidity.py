@@ -119,7 +119,7 @@ class Shortfall:
 
 @dataclass(frozen=True, slots=True)
 class Gridlock:
-    """The due payments in one asset that netting cannot settle."""
+    """The queued payments in one asset that are due but cannot be settled, even with netting."""
 
     asset: Asset
     settling: int

@@ -72,7 +72,8 @@ async def get_queue(request: web.Request) -> schemas.PaymentQueue:
     },
 )
 async def get_liquidity(request: web.Request) -> schemas.Liquidity:
-    """Get a bank's position, its liquidity curve and the funds needed to settle its queue."""
+    """Get a bank's liquidity position, its intraday balances and the funds needed to settle its
+    queued payments."""
     query = request[QUERY]
     viewer = get_viewer(request)
     zone = request.app[BOOKS].zone
@@ -98,7 +99,8 @@ async def get_liquidity(request: web.Request) -> schemas.Liquidity:
 
 @ROUTES.add("gridlock", "GET /v1/gridlock", frozenset({Scope.READ_ALL}), query=MIN_HEIGHT_PARAM)
 async def get_gridlocks(request: web.Request) -> schemas.Gridlocks:
-    """List the queued value that netting cannot settle, and each bank's shortfall."""
+    """List the total value of the queued payments that netting cannot settle, and each bank's
+    shortfall."""
     gridlocks, as_of = await read_as_viewer(request, liquidity.list_gridlocks)
     return schemas.Gridlocks(assets=list(map(_serialize_gridlock, gridlocks)), as_of=as_of)
 
@@ -115,7 +117,8 @@ async def get_gridlocks(request: web.Request) -> schemas.Gridlocks:
     shard=ShardScope.NETWORK,
 )
 async def get_calendar(request: web.Request) -> schemas.BusinessCalendar:
-    """Get an asset's business date and phase, and its past or planned business days."""
+    """Get an asset's business date, the current phase of its business day, and its past or planned
+    business days."""
     query = request[QUERY]
     zone = request.app[BOOKS].zone
 

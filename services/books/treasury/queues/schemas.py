@@ -14,8 +14,8 @@ PhaseName: TypeAlias = Annotated[
 
 
 class QueuedPayment(Struct, frozen=True, kw_only=True):
-    """A payment in a bank's queue. `Resolve` and `ManageQueue` identify it by payer, id and
-    digest."""
+    """A payment in a bank's queue. `Resolve` and `ManageQueue` transactions identify a queued
+    payment by payer, id and digest."""
 
     place: PlaceText
     time_ms: int
@@ -51,7 +51,8 @@ class FundsNeeded(Struct, frozen=True, kw_only=True):
 
 
 class QueueSummary(Struct, frozen=True, kw_only=True):
-    """An account's queued payments. Timed payments become due at their earliest settlement time."""
+    """An account's queued payments. A payment counts as `timed` until its earliest settlement time,
+    and as `due` afterwards."""
 
     due: int
     timed: int
@@ -65,14 +66,14 @@ class QueueSummary(Struct, frozen=True, kw_only=True):
 
 
 class CurvePoint(Struct, frozen=True, kw_only=True):
-    """A point on the balance curve. A netting pass produces a single point."""
+    """An account's balance at one time. Payments netted together produce a single data point."""
 
     time_ms: int
     balance_minor: Minor
 
 
 class AccountLiquidity(Struct, frozen=True, kw_only=True):
-    """A settlement account's position on a business date."""
+    """A settlement account's liquidity position on a business date."""
 
     account: Party
     opening_minor: Minor
@@ -99,7 +100,7 @@ class Liquidity(Struct, frozen=True, kw_only=True):
 
 
 class Shortfall(Struct, frozen=True, kw_only=True):
-    """An account with due payments that netting cannot settle."""
+    """An account whose queued payments are due but cannot be settled, even with netting."""
 
     account: Party
     payments: int
@@ -113,7 +114,7 @@ class Shortfall(Struct, frozen=True, kw_only=True):
 
 
 class Gridlock(Struct, frozen=True, kw_only=True):
-    """The due payments in one asset that netting cannot settle."""
+    """The queued payments in one asset that are due but cannot be settled, even with netting."""
 
     asset: str
     exponent: int
@@ -127,14 +128,14 @@ class Gridlock(Struct, frozen=True, kw_only=True):
 
 
 class Gridlocks(Struct, frozen=True, kw_only=True):
-    """One item per asset that has due payments queued."""
+    """A gridlock summary for each asset in which queued payments are due for settlement."""
 
     assets: list[Gridlock]
     as_of: AsOf
 
 
 class BusinessDay(Struct, frozen=True, kw_only=True):
-    """A business day, including any extension."""
+    """A business day, including any extension of its opening hours."""
 
     date: str
     open_ms: int
@@ -144,7 +145,7 @@ class BusinessDay(Struct, frozen=True, kw_only=True):
 
 
 class BusinessCalendar(Struct, frozen=True, kw_only=True):
-    """An asset's current business date and phase, and its business days in a period."""
+    """An asset's business days in a period, with the current business date and phase of the day."""
 
     asset: str
     date: str
