@@ -64,8 +64,9 @@ class RunningNetwork(NetworkRunner):
             members: The number of validators.
             engine: The consensus engine, "pbft" or "raft".
             parameters: The genesis parameters.
-            operators: If not 0, the network is confidential. This many neutral operators, named
-                operator-a and so on, run one validator each, and `members` is ignored.
+            operators: If not 0, the network is confidential. On a confidential network, `operators`
+                replaces `members`: it sets the number of neutral operators (operator-a and so on),
+                each of which runs one validator.
         """
         plan = NetworkPlan(
             folder,
@@ -101,8 +102,9 @@ def running_network(
         engine: The consensus engine, "pbft" or "raft".
         parameters: The genesis parameters.
         latest_level: Whether to start at the latest protocol level instead of level 1.
-        operators: If not 0, the network is confidential. This many neutral operators, named
-            operator-a and so on, run one validator each, and `members` is ignored.
+        operators: If not 0, the network is confidential. On a confidential network, `operators`
+            replaces `members`: it sets the number of neutral operators (operator-a and so on), each
+            of which runs one validator.
 
     Returns:
         A context manager that yields the started network.
@@ -153,7 +155,7 @@ def free_base_port(count: int) -> int:
         The first port of the range.
 
     Raises:
-        OSError: No such range is free.
+        OSError: No range of `count` consecutive ports is free.
     """
     ports = _worker_ports()
     for _ in range(len(ports)):

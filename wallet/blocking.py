@@ -81,9 +81,9 @@ def _copy_docstring(method: object) -> Callable[[Callable[P, T]], Callable[P, T]
 class BlockingWallet:
     """Synchronous client with the same methods, arguments, results and errors as `Wallet`.
 
-    It is thread-safe and survives a fork: each child process opens its own connections. The signer
-    and the callbacks (`keep`, `progress`, `ended`) run on the calling thread. Inside a running
-    event loop, use `Wallet` instead.
+    A `BlockingWallet` is thread-safe and fork-safe: each child process opens its own connections.
+    The signer and the callbacks (`keep`, `progress`, `ended`) run on the calling thread. Inside a
+    running event loop, use `Wallet` instead.
     """
 
     def __init__(self, wallet: Wallet, runner: asyncio.Runner | None = None) -> None:
@@ -119,10 +119,10 @@ class BlockingWallet:
                 (the bank's own main account) of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
-            timeouts: How long to wait for nodes and to retry. Defaults to `Timeouts()`.
+            timeouts: The timeouts and retry delays for requests to nodes. Defaults to `Timeouts()`.
 
         Returns:
-            The connected wallet. Use it in a `with` block, or call `close`.
+            The connected wallet. Use the wallet in a `with` block, or call `close`.
 
         Raises:
             BadFile: The network file, genesis file, token or certificate is invalid.
@@ -326,29 +326,28 @@ class BlockingWallet:
         arrives.
 
         To process each payment exactly once, save its ledger position (`place`) in the same
-        database transaction that processes the payment, and pass it as `after` on restart. When a
-        hold on one of the account's own payments ends and the reserved funds return, the stream
-        does not report those funds as an incoming payment. The stream logs a warning for each entry
-        that this SDK release cannot verify, and continues.
+        database transaction that processes the payment, and pass it as `after` on restart. Reserved
+        funds that return to the account when a hold ends are not reported as an incoming payment.
+        The stream logs a warning for each entry that this SDK release cannot verify, and continues.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
-            after: The `place` of the last payment that you processed, "0" for all payments, or None
-                to start when iteration begins.
+            after: The ledger position (`place`) of the last payment that you processed, "0" for all
+                payments, or None to start when iteration begins.
             asset: Yield only payments in this asset.
             receipts: Whether to verify each payment against its receipt.
             include_unknown: Whether to also yield entries that this SDK release cannot verify, such
-                as a payment type from a newer release. These entries have the status "unknown", an
-                amount of 0 and no receipt, and `received` is False. Do not resume from their
-                `place`.
+                as a payment type from a newer release. Unverifiable entries have the status
+                "unknown", an amount of 0 and no receipt, and `received` is False. Never pass an
+                unverifiable entry's `place` as `after`.
 
         Returns:
-            An endless iterator over the payments, in ledger order.
+            An infinite iterator over the payments, in ledger order.
 
         Raises:
             Untrusted: A payment does not match its receipt.
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Unreachable: The books service did not respond.
         """
         payments = self.wallet.incoming(
@@ -403,7 +402,7 @@ class BlockingWallet:
     def close(self) -> None:
         """Close all connections. This method is idempotent.
 
-        Calls that are in progress on other threads stop waiting and report what they know so far. A
+        Calls that are in progress on other threads stop waiting and report the last known status. A
         call that has already sent a payment raises `OutcomeUnknown`.
 
         Raises:

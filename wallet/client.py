@@ -108,10 +108,11 @@ class Wallet(
 ):
     """Asynchronous client that sends payments from one account and reads the ledger.
 
-    Create it with `Wallet.connect`, and use it in a single event loop. Close it with `close` or
-    `async with`. After the wallet is closed, methods that use the network raise `Closed`. Methods
-    that sign raise `BadFile` if the wallet has no signer or no account. If the network's protocol
-    level is too low for a method, the method fails with the reason `NOT_AT_THIS_LEVEL`.
+    Create a wallet with `Wallet.connect`, and use it in a single event loop. Close the wallet by
+    calling `close`, or use it in an `async with` block. After the wallet is closed, methods that
+    use the network raise `Closed`. Methods that sign a transaction raise `BadFile` if the wallet
+    has no signer or no account. If the network's protocol level is too low for a method, the method
+    fails with the reason `NOT_AT_THIS_LEVEL`.
     """
 
     def __init__(
@@ -135,8 +136,8 @@ class Wallet(
                 (the bank's own main account) of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
-            timeouts: How long to wait for nodes and to retry. Defaults to `Timeouts()`.
-            now_ms: The clock, in milliseconds since the Unix epoch.
+            timeouts: The timeouts and retry delays for requests to nodes. Defaults to `Timeouts()`.
+            now_ms: A function that returns the current time, in milliseconds since the Unix epoch.
 
         Raises:
             BadFile: The network file, genesis file or token is invalid.
@@ -203,10 +204,10 @@ class Wallet(
                 (the bank's own main account) of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
-            timeouts: How long to wait for nodes and to retry. Defaults to `Timeouts()`.
+            timeouts: The timeouts and retry delays for requests to nodes. Defaults to `Timeouts()`.
 
         Returns:
-            An object that yields the wallet when it is awaited or used with `async with`.
+            A pending connection. To get the wallet, await the result or use it in `async with`.
 
         Raises:
             BadFile: The network file, genesis file, token or certificate is invalid.
@@ -244,24 +245,24 @@ class Wallet(
     ) -> Outcome:
         """Send a payment and wait for its verified outcome.
 
-        `id` is an idempotency key, so it is safe to retry with the same `id`. If you repeat a
-        payment, the call pays nothing and returns the original outcome. If you reuse the `id` for a
-        different payment, that payment fails with the reason ID_TAKEN.
+        `id` is an idempotency key, so it is safe to retry with the same `id`. If you retry a
+        payment with the same `id`, the call returns the original outcome and does not pay again. If
+        you reuse the `id` for a different payment, that payment fails with the reason ID_TAKEN.
 
         The ledger remembers a used id for two days by default (twice the genesis parameter
         `max_validity_ms`). While the ledger remembers the id, a different payment with that id
-        returns a `Rejected` outcome with the reason `ID_TAKEN`. Once the ledger has forgotten the
-        id, the wallet raises `NotSent` with the same reason. To detect a duplicate of a payment
-        that the ledger has forgotten, the wallet looks up the id on the nodes and in the books
-        service before it signs. If all nodes have pruned old blocks and there is no books service,
-        duplicates are detected only while the ledger remembers the id.
+        returns a `Rejected` outcome with the reason `ID_TAKEN`. Once the ledger has forgotten an
+        id, reusing it for a different payment raises `NotSent` with the reason `ID_TAKEN`. To
+        detect a duplicate of a payment that the ledger has forgotten, the wallet looks up the id on
+        the nodes and in the books service before it signs. If all nodes have pruned old blocks and
+        there is no books service, duplicates are detected only while the ledger remembers the id.
 
-        The wallet merges concurrent calls into bulk requests. Each call keeps its own outcome,
-        errors and timeout.
+        The wallet merges concurrent calls into bulk requests. Each merged call still has its own
+        outcome, errors and timeout.
 
-        Use `timeout_s` to limit the wait. If you end the wait by cancelling the asyncio task, the
-        call cannot return the payment id that it generated. After such a cancellation, you can look
-        up the outcome only if you supplied your own `id`.
+        Use `timeout_s` to limit how long the call waits for an outcome. If you end the wait by
+        cancelling the asyncio task, the call cannot return the payment id that it generated. After
+        cancelling the task, you can look up the outcome only if you supplied your own `id`.
 
         Args:
             creditor: The payee's account, as 20 bytes or 40 hex digits.
@@ -270,13 +271,13 @@ class Wallet(
             id: The idempotency key: 32 bytes, 64 hex digits, a UETR or your own reference. Random
                 by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. The default validity is 600 seconds, or the network's
-                maximum validity if that is lower.
+                been included in a block. By default a transaction is valid for 600 seconds, capped
+                at the network's maximum.
             settle_by_ms: The latest settlement time in milliseconds since the Unix epoch, or 0 for
                 none. Ignored with `allow_hold` or `review_until`.
             payload_root: A 32-byte hash that links the transaction to off-ledger data, such as an
                 ISO 20022 message.
-            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            wait: The transaction status to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
             keep: A callback that receives the signed transaction before it is sent. Store the
@@ -286,8 +287,9 @@ class Wallet(
                 review by the payer's bank instead, with its funds reserved. The hold expires after
                 `valid_for_s` seconds. With `allow_hold`, `valid_for_s` defaults to the network's
                 maximum validity (normally one day).
-            review_until: Like `allow_hold`, but the hold can last until this time or for this long,
-                up to 30 days. Use it if a review may have to wait over a weekend.
+            review_until: Allow a hold for manual review, as `allow_hold` does, and set its expiry
+                as a time or a duration of up to 30 days. Use `review_until` if a manual review may
+                have to wait over a weekend.
 
         Returns:
             `Settled`, `Rejected` or `Expired`, or a non-final outcome if `wait` is not "final". If
@@ -300,7 +302,7 @@ class Wallet(
             Archived: `id` was used before, but its receipt is unavailable. Do not pay again.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._ensure_asset_known(asset)
@@ -372,11 +374,11 @@ class Wallet(
             creditor: The account to credit, as 20 bytes or 40 hex digits.
             amount: The amount, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. The default validity is 600 seconds, or the network's
-                maximum validity if that is lower.
-            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+                been included in a block. By default a transaction is valid for 600 seconds, capped
+                at the network's maximum.
+            wait: The transaction status to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -387,7 +389,7 @@ class Wallet(
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._ensure_asset_known(asset)
@@ -423,11 +425,11 @@ class Wallet(
             keys: The account's compressed secp256k1 public keys, 33 bytes each.
             threshold: The number of keys that must sign each transaction.
             tier: The customer's due diligence tier, from 0 to 3, which selects the AML limits.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. The default validity is 600 seconds, or the network's
-                maximum validity if that is lower.
-            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+                been included in a block. By default a transaction is valid for 600 seconds, capped
+                at the network's maximum.
+            wait: The transaction status to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -438,7 +440,7 @@ class Wallet(
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         with convert_refusals():
@@ -477,12 +479,12 @@ class Wallet(
             threshold: The number of keys that must sign each transaction.
             holder: The account to change. Defaults to the wallet's account. A bank's root account
                 may change any account of that bank.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. The default validity is 600 seconds, or the network's
-                maximum validity if that is lower.
+                been included in a block. By default a transaction is valid for 600 seconds, capped
+                at the network's maximum.
             payload_root: A 32-byte hash that links the transaction to off-ledger data.
-            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            wait: The transaction status to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -493,7 +495,7 @@ class Wallet(
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         with convert_refusals():
@@ -528,8 +530,8 @@ class Wallet(
             transactions: The signed transactions.
             sent_before: Indexes of transactions that an earlier call may have sent. A transaction
                 that was sent earlier may have settled even if its deadline has now passed.
-            timeout_s: The maximum time for the whole call, in seconds. By default it waits until
-                each transaction is final or has provably expired.
+            timeout_s: The maximum time for the whole call, in seconds. By default the call waits
+                until each transaction is final or has provably expired.
             progress: Called with the number of finished transactions.
             ended: Called with each transaction's index and its outcome or error as soon as that is
                 known, so that an interrupted call loses no results.
@@ -600,12 +602,12 @@ class Wallet(
 
         Raises:
             NotSent: The arguments do not identify a transaction, or do not match `transaction`.
-            NotFound: No node knows the transaction. The transaction may still be included in a
-                block until its deadline.
+            NotFound: No node has a record of the transaction. The transaction may still be included
+                in a block until its deadline.
             Archived: The nodes have pruned the transaction's block, and no books service has it.
             OutcomeUnknown: Polling timed out.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()

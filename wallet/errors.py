@@ -96,8 +96,9 @@ class BadKeystore(WalletError):
 
 
 class SignerUnavailable(WalletError, OperationalError):
-    """A token or key service did not provide a valid signature. The transaction was not sent. This
-    is also an `OperationalError`.
+    """A hardware token or key service did not provide a valid signature.
+
+    The transaction was not sent. This is also an `OperationalError`.
     """
 
     code = "SIGNER_UNAVAILABLE"
@@ -269,15 +270,18 @@ class RefundTooLarge(NotSent):
 
 
 class DecisionUnknown(WalletError):
-    """A decision on a screening hit or approval got no response, but may have been recorded."""
+    """A decision on a screening hit or approval was sent and may have been recorded, but no
+    response arrived.
+    """
 
     code = "DECISION_UNKNOWN"
     hint = "Read the hit again to see whether the decision was recorded."
 
 
 class OutcomeUnknown(WalletError):
-    """The transaction may have been submitted, but its final outcome is not known yet. Never pay
-    again with a different id.
+    """The transaction may have been submitted, but its final outcome is not known yet.
+
+    Never retry the payment with a different id.
 
     Pass this error or its `reference` to `Wallet.fetch_outcome` until the transaction is settled,
     rejected or expired.

@@ -13,7 +13,7 @@ class Reference:
     """The identifiers of a submitted transaction.
 
     Attributes:
-        account: The account that sent it.
+        account: The account that sent the transaction.
         id: Its idempotency key.
         digest: The EIP-712 hash that was signed. Empty if unknown.
         body_id: The hash of the signed bytes, including the signatures. Empty if unknown.

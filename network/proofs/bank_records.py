@@ -84,7 +84,7 @@ class BanksRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
 
 
 class KeyProposal(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The root keys that the governor has proposed for a bank."""
+    """The root keys that the network's governor has proposed for a bank."""
 
     keys: Annotated[tuple[KeyBytes, ...], Meta(min_length=1, max_length=bounds.SIGNATURES_MAX)]
     threshold: Annotated[int, Meta(ge=1, le=bounds.SIGNATURES_MAX)]

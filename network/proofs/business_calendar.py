@@ -38,7 +38,11 @@ class Phase(Enum):
 
 
 class CalendarRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """An asset's calendar. A change keeps the latest day that has closed, and drops older ones."""
+    """An asset's calendar.
+
+    When the calendar is updated, it retains the most recently closed business day and drops earlier
+    days.
+    """
 
     format: Literal[1]
     from_ms: TimeMs
@@ -56,24 +60,27 @@ class CalendarRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields
         return self.days[-1].close_ms if self.days else 0
 
     def closed_by(self, time_ms: int) -> int:
-        """Return how many of the days have closed at `time_ms`."""
+        """Return how many of the calendar's business days have closed by `time_ms`."""
         return bisect_right(self.days, time_ms, key=_CLOSE)
 
     def last_close_ms(self, time_ms: int) -> int:
-        """Return the latest close at or before `time_ms`, or 0 if there is none."""
+        """Return the latest closing time at or before `time_ms`, or 0 if there is none."""
         closed_count = self.closed_by(time_ms)
         return self.days[closed_count - 1].close_ms if closed_count else 0
 
     def last_closed_day(self, time_ms: int) -> BusinessDay:
-        """Return the latest day that has closed at `time_ms`. At least one day must have closed."""
+        """Return the last business day that has closed by `time_ms`.
+
+        Call this method only if at least one business day has closed.
+        """
         return self.days[self.closed_by(time_ms) - 1]
 
     def day_at(self, time_ms: int) -> BusinessDay | None:
-        """Return the day that is open or opens next, or None if the calendar is not in effect.
+        """Return the current or next business day, or None if the calendar is not in effect.
 
-        A block's business day is determined by its parent's timestamp. The first block at or after
-        the close therefore still belongs to the closing day, as do any further blocks of that day's
-        final netting cycle.
+        A block's business day is determined by the timestamp of the previous block. The first block
+        at or after closing time therefore still belongs to the business day that is ending, as do
+        any further blocks of that day's final netting cycle.
         """
         in_force = self.from_ms <= time_ms < self.until_ms
         return self.days[self.closed_by(time_ms)] if in_force else None

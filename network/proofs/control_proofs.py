@@ -28,7 +28,7 @@ CONTROLS_FORMAT: Final = "tallystick/controls"
 
 
 class ProvenControls(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The records of an account, its controls and its customer's controls after one block."""
+    """An account's state record and the controls on it and its customer, as of a specific block."""
 
     format: Literal["tallystick/controls"]
     version: Literal[1]

@@ -40,9 +40,10 @@ _RESTRICTIONS_MAX: Final = (
 
 
 class StoredLimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The limit rows for one asset and one tier or account, and the change that set them.
+    """The AML rules for one asset and one tier or account, and the change that set them.
 
-    A set whose rows were all removed is kept, so that outdated changes are still rejected as stale.
+    The ledger retains a limit set even after all its rules are removed, so that outdated changes
+    are still rejected as stale.
     """
 
     rows: LimitRows
@@ -124,9 +125,10 @@ _Amounts = Annotated[tuple[tuple[AssetCode, Quantity], ...], Meta(max_length=bou
 
 
 class IncomingFinding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A limit row that reported or rejected an incoming payment.
+    """A record that an AML rule reported or rejected an incoming payment.
 
-    It is stored with the payee, because a receipt's findings go to the payer's bank.
+    The finding is stored with the payee's account, because findings in a receipt are visible to the
+    payer's bank.
     """
 
     height: Height
@@ -140,7 +142,10 @@ class IncomingFinding(Struct, array_like=True, frozen=True, forbid_unknown_field
 
 
 class ControlsRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The controls of an account or of a customer. An empty record is not stored."""
+    """The compliance controls on an account or customer.
+
+    The ledger does not store an empty `ControlsRecord`.
+    """
 
     format: Literal[1] = 1
     customer: Annotated[bytes, Meta(max_length=32)] = b""

@@ -82,10 +82,10 @@ class OpenWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 class ClosedWindow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The final count and Merkle root of the transactions whose deadlines fell in one past period.
 
-    Such a period is called an expiry window, and this record stays in the ledger state permanently
-    once the period has ended. Empty windows have no record. This record has one field fewer than
-    the record of a window that is still open (`OpenWindow`), so an open window's running hash
-    cannot be passed off as a final Merkle root.
+    Once a period (an expiry window) has ended, its `ClosedWindow` record stays in the ledger state
+    permanently. Empty windows have no record. This record has one field fewer than the record of a
+    window that is still open (`OpenWindow`), so an open window's running hash cannot be passed off
+    as a final Merkle root.
     """
 
     count: Annotated[int, Meta(ge=1, le=2**63 - 1)]

@@ -77,9 +77,9 @@ class Neighbour(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 class AbsenceProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The Merkle proofs with which a node shows that a transaction was never included in a block.
 
-    The ledger groups transactions into time periods by their deadlines (expiry windows). The proofs
-    show that the period of this transaction's deadline has closed as of a certified block, and that
-    the transaction is not in that period's group.
+    The ledger groups transactions by deadline into time periods called expiry windows. The proofs
+    show that the transaction's expiry window had closed as of a finalized block, and that the
+    window does not contain the transaction.
     """
 
     mark: WindowsMark
@@ -98,8 +98,8 @@ class AbsenceProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class NonInclusionProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A non-inclusion proof: evidence that a transaction is in no block and can no longer be in
-    one.
+    """A non-inclusion proof: evidence that a transaction was not included in any block and never
+    can be.
 
     Verify it with `verify_absence`.
 
@@ -182,7 +182,8 @@ def verify_absence(absence: NonInclusionProof, genesis: Genesis) -> Verdict:
         genesis: The network's genesis document.
 
     Returns:
-        A `Verdict` whose `ok` is True if the transaction was never ordered and never can be.
+        A `Verdict` whose `ok` is True if the transaction was never included in a block and never
+        can be.
 
     Raises:
         Refused: The genesis document has no valid validator set.

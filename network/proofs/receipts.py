@@ -101,7 +101,8 @@ class Finding(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
 class Outcome(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
     """The result of executing one transaction, such as settled or rejected, with the reason.
 
-    It is a leaf of the block's receipts tree. Its leaf hash is SHA-256(0x00 ‖ encoding).
+    Each outcome is a leaf in the block's Merkle tree of receipts. An outcome's leaf hash is
+    SHA-256(0x00 ‖ encoding).
     """
 
     version: Annotated[int, Meta(ge=1, lt=2**16)]
@@ -228,8 +229,8 @@ class BlockProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 class Receipt(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """Proof of a transaction's outcome that can be verified offline.
 
-    Do not trust its fields until `verify_receipt` has accepted it. Use `receipt_to_bytes` and
-    `receipt_from_bytes` to store and load it.
+    Do not trust a receipt's fields until `verify_receipt` has accepted it. Use `receipt_to_bytes`
+    and `receipt_from_bytes` to store and load a receipt.
 
     Attributes:
         version: The receipt format version.

@@ -79,7 +79,7 @@ class StateProof(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 
     The proof consists of the bucket (the group of tree leaves) that the key belongs to, and the
     inner nodes above that bucket. The proof reveals the key hashes and leaf hashes of up to 31
-    other records in that bucket, but not the values of those records.
+    other records in the same bucket, but not the values of those records.
     """
 
     bucket: Annotated[bytes, Meta(max_length=64 * BUCKET_KEYS_MAX)]

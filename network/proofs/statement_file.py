@@ -50,8 +50,8 @@ Hour = Annotated[int, Meta(ge=0, le=2**53 - 1)]
 class StatementRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """The state of an account after one block, with its proof, as included in an account statement.
 
-    It is like a `ProvenRecord`, but omits the data that all records of a statement share, which the
-    statement stores only once.
+    Unlike a `ProvenRecord`, a `StatementRecord` omits the data that all of a statement's records
+    share, because the statement stores that data once.
     """
 
     value: bytes | None

@@ -52,8 +52,8 @@ class Verdict(PaymentFields):
     """The result of verifying a receipt or another proof.
 
     `ok` means that the proof is authentic, not that a payment succeeded. Check `paid`, and read
-    `payer`, `payee`, `amount`, `asset` and `id` to see which payment it covers. If `ok` is False,
-    the optional fields are None.
+    `payer`, `payee`, `amount`, `asset` and `id` to see which payment the proof covers. If `ok` is
+    False, the optional fields are None.
 
     Attributes:
         ok: Whether every check passed.

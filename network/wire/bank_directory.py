@@ -72,7 +72,9 @@ class Banks:
 
     @staticmethod
     def of(genesis: Genesis, updates: Iterable[BankUpdate] = ()) -> "Banks":
-        """Return the founding banks, with the admissions and status changes in `updates`."""
+        """Build the bank directory from the founding banks, and apply the admissions and status
+        changes in `updates`.
+        """
         return _list_founders(genesis.participants).with_updates(updates)
 
     def with_updates(self, updates: Iterable[BankUpdate]) -> "Banks":
@@ -129,7 +131,7 @@ class Banks:
         return next((bank for bank in self if key in bank.keys), None)
 
     def name_of(self, bank_id: int) -> str:
-        """Return a bank's name, or "participant 7" if the directory does not have the bank."""
+        """Return a bank's name, or "participant 7" if the bank is unknown."""
         bank = self.get(bank_id)
         return f"participant {bank_id}" if bank is None else bank.name
 

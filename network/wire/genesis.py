@@ -91,7 +91,8 @@ class Parameters(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tru
 class Genesis(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, dict=True):
     """The genesis document, which defines a network and is the root of trust for its receipts.
 
-    Load one with `genesis_from_json`, and check its consistency with `validate_genesis`.
+    Load a genesis document with `genesis_from_json`, and check its consistency with
+    `validate_genesis`.
 
     Attributes:
         version: The format version, always 1.

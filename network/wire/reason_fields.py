@@ -53,7 +53,7 @@ class ReasonFields(Enum):
 
     @classmethod
     def placeholder(cls, number: int) -> Self:
-        """Return a new unlisted member for a reason code that a later release defines."""
+        """Return a placeholder enum member for a reason code that a later release defines."""
         member = object.__new__(cls)
         member._name_ = f"REASON_{number}"
         member._value_ = outcome(

@@ -44,17 +44,17 @@ Applications may rely on the following:
 - The names on this page, imported from `tallystick`, `tallystick.errors`, `tallystick.outcomes`,
   `tallystick.testing` or `tallystick.web3`.
 - The attributes of the [returned types](#returned-types). The SDK creates these objects for you.
-  The modules that define them are internal.
-- Four deeper modules that the manual's examples import: `tallystick.network.wire.genesis`,
+  The modules that define the returned types are internal.
+- Four submodules that the manual's examples import: `tallystick.network.wire.genesis`,
   `tallystick.network.iso20022.messages`, `tallystick.network.iso20022.values` and
   `tallystick.network.card_numbers`.
 - The command `python -m tallystick.node`.
 
-Every other module is internal and may change in any release. This includes the modules in
+Any module not listed here is internal and may change in any release, including the modules in
 `tallystick.wallet`, `tallystick.node` and `tallystick.services`. Names that start with an
 underscore are also internal.
 
-Some names have an [earlier spelling](../../GLOSSARY.md#earlier-names), which keeps working without
+If an API was renamed, its [earlier name](../../GLOSSARY.md#earlier-names) still works without
 a warning."""
 
 
@@ -77,7 +77,7 @@ def generate() -> str:
         for definition in dict.fromkeys(names.values()):
             if exports[definition] == module:
                 blocks += _render_definition(definition, exports)
-    blocks += ["## Returned types", "The public functions and attributes return these types."]
+    blocks += ["## Returned types", "The public API returns the types in this section."]
     returned_types = _find_returned_types(exports)
     classes = [
         candidate for candidate in returned_types if isinstance(candidate.node, ast.ClassDef)
@@ -251,7 +251,7 @@ def _render_class(class_def: Definition, node: ast.ClassDef, exports: Exports) -
         links = ", ".join(
             render_link(f"`{name}`", target) for name, target in sorted(wrappers.items())
         )
-        yield wrap(f"These members are described under `Wallet`: {links}.")
+        yield wrap(f"See `Wallet` for the following members: {links}.")
     methods = sorted(
         filter(_is_method, own_members), key=lambda member: (member.name != "connect", member.name)
     )

@@ -40,18 +40,20 @@ class ApprovalBatchesMixin(ApprovalsMixin):
             name: The file's name, which approvers see.
             lines: Up to 5,000 payments of one multi-signature account, each with its line number
                 and the text of its id. Deadlines are extended as in `prepare_approval`.
-            again: Prepare the lines even if an identical batch was declined.
+            again: Prepare the payments even if an identical batch was declined.
             new_payments: Accept ids that look like reformatted versions of earlier payment ids.
 
         Returns:
-            The new batch, or the existing batch if these lines are already listed or were declined.
+            The new batch, or the existing batch if the same payments were already prepared or
+            declined.
 
         Raises:
             BadFile: The wallet has no signer, or `network.json` lists no books service.
-            NotAccepted: A line is invalid or its id is in use, or the key does not belong to the
-                account.
-            DecisionUnknown: The response was lost. Repeat the call with the same ids.
-            Denied: The token is invalid or does not permit this request.
+            NotAccepted: A line is invalid or its id is in use, or the signing key does not belong
+                to the account.
+            DecisionUnknown: No response arrived, but the request may have taken effect. Repeat the
+                call with the same ids.
+            Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service could not be reached.
         """
         now_ms = self._reference_time_ms()
@@ -82,10 +84,10 @@ class ApprovalBatchesMixin(ApprovalsMixin):
             batch_id: The batch's id (`ListedApproval.batch`), or at least its first 12 digits.
 
         Returns:
-            The batch, whose approvals are verified as in `fetch_approval`.
+            The batch. The wallet verifies that each approval's transaction matches its id.
 
         Raises:
-            NotFound: No batch with this id is visible to the token.
+            NotFound: No batch with this id is visible to the caller.
             Untrusted: An approval does not match its id.
             Unreachable: The books service did not respond.
         """
@@ -94,7 +96,7 @@ class ApprovalBatchesMixin(ApprovalsMixin):
     async def approve_batch(
         self, batch: ApprovalBatch, *, timeout_s: float | None = None
     ) -> list[Outcome | WalletError]:
-        """Sign all waiting approvals in a batch, and submit the fully signed transactions.
+        """Sign all of a batch's open approvals, and submit the fully signed transactions.
 
         The signatures are added atomically. Repeating the call never duplicates a payment.
 
@@ -106,10 +108,11 @@ class ApprovalBatchesMixin(ApprovalsMixin):
             For each approval, the outcome or error that `approve` would produce.
 
         Raises:
-            NotAccepted: An approval was closed after it was fetched, or the key does not belong to
-                the account. No signatures were added.
-            Denied: The same user or key prepared this batch.
-            DecisionUnknown: The signatures may have been added. Repeat the call.
+            NotAccepted: An approval stopped accepting signatures after you fetched it, or the
+                signing key does not belong to the account. No signatures were added.
+            Denied: The user or key that prepared a batch cannot also approve it.
+            DecisionUnknown: No response arrived, but the signatures may have been recorded. Repeat
+                the call.
             Unreachable: The books service could not be reached. Nothing was signed.
         """
         approvals = batch.approvals
@@ -128,7 +131,9 @@ class ApprovalBatchesMixin(ApprovalsMixin):
         return await self._submit_batch(approvals, timeout_s)
 
     async def decline_approval_batch(self, batch: ApprovalBatch, reason: str) -> ApprovalBatch:
-        """Decline all waiting approvals in a batch. The preparer can also decline the batch.
+        """Decline every transaction in a batch that still awaits approval.
+
+        The user who prepared the batch can also decline it.
 
         Args:
             batch: The batch that the user has reviewed.
@@ -139,8 +144,8 @@ class ApprovalBatchesMixin(ApprovalsMixin):
 
         Raises:
             NotAccepted: The reason is empty, or the batch no longer awaits signatures.
-            DecisionUnknown: The response was lost.
-            Denied: The token is invalid or does not permit this request.
+            DecisionUnknown: No response arrived, but the request may have taken effect.
+            Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service could not be reached.
         """
         if not batch.waiting:

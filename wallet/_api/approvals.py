@@ -69,14 +69,15 @@ class ApprovalsMixin(SubmissionMixin):
             transaction: The unsigned transaction.
 
         Returns:
-            The new approval, or the existing one if this operation is already listed with this id.
+            The new approval, or the existing one if the same operation was already prepared with
+            the same id.
 
         Raises:
             BadFile: The wallet has no signer, or `network.json` lists no books service.
-            NotAccepted: The key does not belong to the account, or this transaction type does not
-                support approvals.
+            NotAccepted: The signing key does not belong to the account, or this transaction type
+                does not support approvals.
             OutcomeUnknown: The response was lost. Repeat the call with the same id.
-            Denied: The token is invalid or does not permit this request.
+            Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service could not be reached.
         """
         until_ms = self._approval_deadline_ms(transaction, self._reference_time_ms())
@@ -98,7 +99,9 @@ class ApprovalsMixin(SubmissionMixin):
         grouped: bool = False,
         payment: tuple[AccountId, PaymentId] | None = None,
     ) -> list[ListedApproval]:
-        """List the approvals for the token's bank, or for the accounts that the token is bound to.
+        """List the approvals of the caller's bank.
+
+        If the access token is restricted to certain accounts, only their approvals are listed.
 
         Args:
             ended: List closed approvals, which no longer accept signatures, instead of open ones.
@@ -110,8 +113,8 @@ class ApprovalsMixin(SubmissionMixin):
             The approvals, newest first.
 
         Raises:
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or does not permit this request.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
         return await self._approvals.fetch_approvals(ended, limit, grouped, payment)
@@ -123,17 +126,17 @@ class ApprovalsMixin(SubmissionMixin):
             approval_id: The approval's id, or at least its first 12 digits.
 
         Returns:
-            The approval, whose transaction is verified against the id.
+            The approval. The wallet verifies that the returned transaction matches `approval_id`.
 
         Raises:
-            NotFound: No approval with this id is visible to the token.
-            Untrusted: The returned transaction does not have this id.
+            NotFound: No approval with this id is visible to the caller.
+            Untrusted: The returned transaction does not match `approval_id`.
             Unreachable: The books service did not respond.
         """
         return await self._approvals.fetch(approval_id)
 
     async def approve(self, approval: ListedApproval, *, timeout_s: float | None = None) -> Outcome:
-        """Add the wallet's signature to an approval, and submit the transaction once fully signed.
+        """Sign a transaction that awaits approval, and submit it once it has enough signatures.
 
         Approving again resends the same transaction, which takes effect at most once. For a payment
         from the ISO 20022 gateway, this call waits up to 30 seconds for the gateway to submit the
@@ -147,10 +150,10 @@ class ApprovalsMixin(SubmissionMixin):
             The verified outcome, which is `Interim` for a queued, held or reserved payment.
 
         Raises:
-            NotAccepted: The approval was declined, has expired or is outdated, or the key does not
-                belong to the account.
-            Denied: The same user or key prepared this approval.
-            OutcomeUnknown: The transaction may still settle. Repeat the call, unless this is an
+            NotAccepted: The approval was declined, has expired or is outdated, or the signing key
+                does not belong to the account.
+            Denied: The user or key that prepared a transaction cannot also approve it.
+            OutcomeUnknown: The transaction may still settle. Retry the call, unless the error is
                 `ApprovalPending`, which means that more signatures are required.
             Unreachable: The books service could not be reached. Nothing was signed.
         """
@@ -169,7 +172,9 @@ class ApprovalsMixin(SubmissionMixin):
         return await self._submit_approval(approval, timeout_s)
 
     async def decline_approval(self, approval: ListedApproval, reason: str) -> ListedApproval:
-        """Decline an approval that still needs signatures. The preparer can also decline it.
+        """Decline a transaction that awaits approval.
+
+        The user who prepared the transaction can also decline it.
 
         Args:
             approval: The approval.
@@ -180,8 +185,8 @@ class ApprovalsMixin(SubmissionMixin):
 
         Raises:
             NotAccepted: The reason is empty, or the approval no longer awaits signatures.
-            DecisionUnknown: The response was lost.
-            Denied: The token is invalid or does not permit this request.
+            DecisionUnknown: No response arrived, but the request may have taken effect.
+            Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service could not be reached.
         """
         return await self._approvals.post_signature_or_decline(

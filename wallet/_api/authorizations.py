@@ -61,34 +61,35 @@ class AuthorizationsMixin(InstructionsMixin):
     ) -> Outcome:
         """Reserve funds for a payee, who can then capture all or part of them.
 
-        You cannot revoke an authorization. It ends when the capturer captures or voids it, when
-        your bank denies it, or when it expires. The full amount counts towards your limits
-        immediately.
+        You cannot revoke an authorization. An authorization ends when the capturer captures or
+        voids it, when your bank denies it, or when it expires. The full authorized amount counts
+        towards your limits immediately.
 
         Args:
             creditor: The payee's account, as 20 bytes or 40 hex digits.
             amount: The maximum amount to capture, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
-            until: When the authorization expires, or how long it lasts. The default is 7 days and
-                the maximum is 30 days. Retrying with the same `id` does not extend the
-                authorization.
+            until: When the authorization expires, or how long it lasts. An authorization lasts 7
+                days by default, and at most 30 days. Retrying with the same `id` does not extend
+                the authorization.
             capturer: The account that can capture or void the authorization, such as an escrow
                 agent. Defaults to the payee.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is in a block or has provably expired.
 
         Returns:
-            `Interim` with `reserved` and `is_authorized` set if the funds are reserved. This
-            outcome is falsy, because nothing has been paid. If no funds were reserved, the result
-            is `Rejected` or `Expired`. A retry after the capture returns `Settled` with the
-            captured amount.
+            If the funds are reserved, the result is `Interim`, with `reserved` and `is_authorized`
+            set. An `Interim` outcome is falsy, because nothing has been paid. If no funds were
+            reserved, the result is `Rejected` or `Expired`. A retry after the capture returns
+            `Settled` with the captured amount.
 
         Raises:
             NotSent: An argument is invalid.
             NotAccepted: The validators refused to include the transaction in a block.
-            OutcomeUnknown: The funds may still be reserved. Repeat the call with the same `id`.
-            Denied: The token is invalid or does not permit the transaction.
+            OutcomeUnknown: It is not known yet whether the funds were reserved. Repeat the call
+                with the same `id`.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instruction_support("An authorization")
@@ -118,25 +119,28 @@ class AuthorizationsMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Capture all or part of an authorized amount. The remainder is returned to the payer.
+        """Capture all or part of an authorized amount.
+
+        Any uncaptured amount is returned to the payer.
 
         An authorization can be captured only once. If you repeat the call with the same arguments,
-        from any machine, it returns the first result with `settled_before` set.
+        from any machine, it returns the original outcome with `settled_before` set.
 
         Args:
-            authorization: The `Authorization` or its payment request, as an object or as text. The
-                payer's `Interim` outcome or its `Reference` also works.
+            authorization: The `Authorization` or its payment request, as an object or as text. You
+                can also pass the payer's `Interim` outcome or its `Reference`.
             amount: The amount to capture. Defaults to the whole authorized amount.
-            id: The idempotency key, as in `pay`. By default it is derived from the authorization
-                and the amount.
+            id: The idempotency key (see `Wallet.pay`). The default idempotency key is derived from
+                the authorization and the amount.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
-            `Settled` with `paid` set and the payment's receipt, which shows the payer and the
-            captured amount. If no server returns the payment's receipt, the result contains the
-            capture's receipt instead. A `Rejected` outcome includes `advice` and a reason such as
-            ALREADY_CAPTURED, AUTHORIZATION_EXPIRED, VOIDED or DECLINED.
+            A successful capture returns `Settled` with `paid` set. The outcome contains the
+            payment's receipt, which shows the payer and the captured amount. If no server returns
+            the payment's receipt, the result contains the capture's receipt instead. A `Rejected`
+            outcome includes `advice` and a reason such as ALREADY_CAPTURED, AUTHORIZATION_EXPIRED,
+            VOIDED or DECLINED.
 
         Raises:
             NotSent: An argument is invalid, or `amount` exceeds the authorized amount
@@ -144,7 +148,7 @@ class AuthorizationsMixin(InstructionsMixin):
             NotFound: The payment request has no open or captured authorization.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The capture may still settle. Repeat the call.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         pending_key = await self._resolve_authorization_key(authorization, id, timeout_s)
@@ -175,21 +179,23 @@ class AuthorizationsMixin(InstructionsMixin):
     ) -> Outcome:
         """Void an authorization without capturing it. The reserved funds return to the payer.
 
-        If you repeat the call, from any machine, it returns the first result with `settled_before`
-        set. The first result is returned even if the payment request has since been authorized
-        again. To void the new authorization, pass its entry from `authorizations`, or pass a new
-        `id`.
+        If you repeat the call, from any machine, it returns the original outcome with
+        `settled_before` set. A retry returns the original outcome even if the payment request has
+        since been authorized again. To void the new authorization, pass its entry from
+        `authorizations`, or pass a new `id`.
 
         Args:
-            authorization: The authorization, as for `capture`.
-            id: The idempotency key, as in `pay`. By default it is derived from `authorization`.
+            authorization: The authorization, in any form that `capture` accepts.
+            id: The idempotency key (see `Wallet.pay`). The default idempotency key is derived from
+                `authorization`.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
             The outcome of the transaction that voids the authorization. `Settled` means that the
-            authorization has ended. That outcome is truthy, but its `paid` is False. `Rejected`
-            with ALREADY_CAPTURED means that the authorization was paid.
+            authorization was voided. The outcome of a successful void is truthy, but its `paid`
+            attribute is False. `Rejected` with ALREADY_CAPTURED means that the authorization was
+            paid.
 
         Raises:
             NotSent: An argument is invalid. Nothing was sent.
@@ -197,7 +203,7 @@ class AuthorizationsMixin(InstructionsMixin):
                 not a retry.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The void may still take effect. Repeat the call.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instruction_support("An authorization")
@@ -227,8 +233,8 @@ class AuthorizationsMixin(InstructionsMixin):
             The authorizations, oldest first.
 
         Raises:
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Untrusted: A response failed verification.
             Unreachable: The books service or the nodes did not respond.
         """

@@ -46,11 +46,12 @@ class BankChangesMixin(SubmissionMixin):
     ) -> ChangeBank:
         """Build the governor's transaction that admits a bank, without signing or sending it.
 
-        To collect several signatures for it, use `wallet.core.approvals`.
+        If the transaction needs several signatures, collect them with `wallet.core.approvals`.
 
         Args:
-            bank: The bank's id, name, root keys, threshold and first seed, from its descriptor.
-            id: The idempotency key, as in `pay`. Random by default.
+            bank: The bank's id, name, root keys, signature threshold and initial seed, from the
+                bank's descriptor.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
 
         Returns:
             The unsigned transaction.
@@ -89,17 +90,17 @@ class BankChangesMixin(SubmissionMixin):
     ) -> ChangeBank:
         """Build an unsigned transaction for a bank status change or a root key recovery step.
 
-        The sender is the account that the action requires: the governor, the bank's root account,
-        or the wallet's account for an endorsement. To collect several signatures, use
-        `wallet.core.approvals`.
+        Depending on `action`, the transaction's sender is the network's governor, the bank's root
+        account, or the wallet's account for an endorsement. If the transaction needs several
+        signatures, collect them with `wallet.core.approvals`.
 
         Args:
             bank: The bank's name or id.
             action: What to do. For an admission, use `plan_admission`.
-            keys: The new root keys. Used when you propose, endorse or complete a recovery.
+            keys: The new root keys. Pass `keys` when you propose, endorse or complete a recovery.
             threshold: How many of `keys` must sign.
             endorser: The account to appoint as the bank's endorser, or None to remove it.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
 
         Returns:
             The unsigned transaction.
@@ -142,7 +143,7 @@ class BankChangesMixin(SubmissionMixin):
             asset: The asset's code.
             issuer: The name or id of the new issuing bank. Unchanged by default.
             supply_cap: The new supply cap, such as "5000000.00". Unchanged by default.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
 
         Returns:
             The unsigned transaction.
@@ -180,13 +181,16 @@ class BankChangesMixin(SubmissionMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Admit a bank and open its root account. The wallet's account must be the governor.
+        """Admit a new bank to the network and open its root account.
+
+        Only the network's governor can call this method.
 
         The new bank must call `replace_seed` before it receives funds.
 
         Args:
-            bank: The bank's id, name, root keys, threshold and first seed, from its descriptor.
-            id: The idempotency key, as in `pay`. Random by default.
+            bank: The bank's id, name, root keys, signature threshold and initial seed, from the
+                bank's descriptor.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
@@ -210,15 +214,15 @@ class BankChangesMixin(SubmissionMixin):
 
         Args:
             bank: The bank's name or id.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
-                sent.
+            NotSent: The bank is unknown, or the wallet's account is not the network's governor.
+                Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -232,19 +236,19 @@ class BankChangesMixin(SubmissionMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """End a bank's suspension. The wallet's account must be the governor.
+        """End a bank's suspension. Only the network's governor can call this method.
 
         Args:
             bank: The bank's name or id.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
-                sent.
+            NotSent: The bank is unknown, or the wallet's account is not the network's governor.
+                Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -259,22 +263,24 @@ class BankChangesMixin(SubmissionMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Start or complete a bank's departure. The wallet's account must be the governor.
+        """Start or complete a bank's departure from the network.
+
+        Only the network's governor can call this method.
 
         Args:
             bank: The bank's name or id.
             final: Pass False to stop payments to the bank, so that its accounts can be emptied.
-                Then pass True to remove the bank permanently.
-            id: The idempotency key, as in `pay`. Random by default.
+                Once the accounts are empty, pass `final=True` to remove the bank permanently.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`. A rejection's reason indicates what the bank still
-            holds, such as funds, a validator, a role or an asset.
+            `Settled`, `Rejected` or `Expired`. If the departure is rejected, the reason code
+            indicates what the bank still holds, such as funds, a validator, a role or an asset.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
-                sent.
+            NotSent: The bank is unknown, or the wallet's account is not the network's governor.
+                Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -289,19 +295,21 @@ class BankChangesMixin(SubmissionMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Cancel a bank's departure, so that it can receive payments again. The governor must sign.
+        """Cancel a bank's departure from the network, so that the bank can receive payments again.
+
+        The governor must sign.
 
         Args:
             bank: The bank's name or id.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
-                sent.
+            NotSent: The bank is unknown, or the wallet's account is not the network's governor.
+                Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -317,13 +325,13 @@ class BankChangesMixin(SubmissionMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Change an asset's issuer or supply cap. The wallet's account must be the governor.
+        """Change an asset's issuer or supply cap. Only the network's governor can call this method.
 
         Args:
             asset: The asset's code.
             issuer: The name or id of the new issuing bank. Unchanged by default.
             supply_cap: The new supply cap, such as "5000000.00". Unchanged by default.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:

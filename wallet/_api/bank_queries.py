@@ -22,18 +22,18 @@ class BankQueriesMixin(WalletBase):
         """Fetch the banks that were admitted since genesis, and every bank's current status.
 
         Returns:
-            The updated directory, which `banks` also returns from now on.
+            The updated list of banks, which is also available as `wallet.banks`.
 
         Raises:
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()
         return await self._bank_lookup.refresh()
 
     async def find_bank(self, name_or_id: str | int) -> Bank | None:
-        """Look up a bank. The nodes are queried only if the wallet does not know the bank yet.
+        """Look up a bank. The nodes are queried only if the wallet has not cached the bank yet.
 
         Args:
             name_or_id: The bank's participant id, or its name in any letter case.
@@ -43,8 +43,8 @@ class BankQueriesMixin(WalletBase):
             call `learn_banks` first.
 
         Raises:
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()

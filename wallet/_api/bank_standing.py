@@ -37,8 +37,8 @@ class BankStandingMixin(QueriesMixin):
             One entry per current or former bank, sorted by id.
 
         Raises:
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         return tuple([await self._fetch_standing(entry) for entry in await self._list_banks()])
@@ -54,8 +54,8 @@ class BankStandingMixin(QueriesMixin):
 
         Raises:
             NotSent: The network has no such bank.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         entries = {entry.id: entry for entry in await self._list_banks()}
@@ -69,16 +69,16 @@ class BankStandingMixin(QueriesMixin):
     async def explain_decline(self, outcome: Outcome) -> BankDecline | None:
         """Return the bank whose suspension or departure explains a DECLINED payment.
 
-        The receipt gives only the reason DECLINED. To find the cause, this method checks the banks'
-        current status, which is public.
+        A declined payment's receipt does not say why it was declined. To find the cause, this
+        method checks the banks' current status, which is public.
 
         Args:
             outcome: The payment's outcome.
 
         Returns:
-            The cause, or None if the outcome has a different cause or the bank's status has since
-            changed. The result is also None if the token cannot look up the account's bank, or if
-            the nodes do not respond within a few seconds.
+            The bank that caused the decline. The result is None if no bank's status caused the
+            outcome, or if that status has since changed. The result is also None if the token
+            cannot look up the account's bank, or if the nodes do not respond within a few seconds.
 
         Raises:
             Closed: The wallet is closed.

@@ -140,8 +140,8 @@ class WalletBase:
         """Fetch the assets that were added since genesis, so that the wallet can use them.
 
         Raises:
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         assets_record = await self._fetch_record_value("assets", ASSETS)

@@ -33,13 +33,13 @@ class CalendarsMixin(GovernanceMixin):
             asset: The asset code.
 
         Returns:
-            The calendar as of `Calendar.height`. It has no days if the asset settles around the
-            clock.
+            The calendar as of `Calendar.height`. The calendar is empty if the asset settles around
+            the clock.
 
         Raises:
             NotSent: The asset is unknown.
-            Denied: The token is invalid.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         await self._require_asset("A calendar", asset)
@@ -58,14 +58,15 @@ class CalendarsMixin(GovernanceMixin):
 
         Args:
             asset: The asset code.
-            days: Up to 128 days, for example from `business_days`. If the list is empty, the asset
-                settles around the clock after the current day.
-            within: The first and the last date to replace. Use this to renew a calendar and keep
-                the days outside that period. By default, `days` replaces the whole calendar.
-            id: The idempotency key, as in `pay`. Random by default.
+            days: Up to 128 business days, such as the result of `business_days`. If `days` is
+                empty, the asset settles around the clock after the current day.
+            within: The first and the last date to replace. Use `within` to update one period of the
+                calendar and leave the other days unchanged. By default, `days` replaces the whole
+                calendar.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
 
         Returns:
-            The unsigned transaction, for `set_calendar` or an approval file.
+            The unsigned transaction, to pass to `set_calendar` or save in an approval file.
 
         Raises:
             NotSent: The days are invalid or conflict with a day that has already opened.
@@ -103,8 +104,8 @@ class CalendarsMixin(GovernanceMixin):
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`. A repeated call returns the first outcome. The
-            reason STALE means that the calendar has changed since it was planned.
+            `Settled`, `Rejected` or `Expired`. A retry returns the outcome of the original call.
+            The reason STALE means that the calendar has changed since you called `plan_calendar`.
 
         Raises:
             NotAccepted: The validators refused to include the transaction in a block.
@@ -122,21 +123,23 @@ class CalendarsMixin(GovernanceMixin):
         cosigner: AccountId | str | None = None,
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
     ) -> ExtendDay:
-        """Build a transaction that postpones a day's cut-offs and close, without signing or sending
-        it.
+        """Build a transaction that postpones a business day's cut-offs and closing time, without
+        signing or sending it.
 
         An extension needs two operators. Either `cosigner` calls `endorse` before you call
-        `extend_day`, or two keys of the wallet's account sign it (see `needs_cosigner`). An
-        operator is the governor, or the root account or a reviewer of the asset's issuer.
+        `extend_day`, or two keys of the wallet's account sign the transaction (see
+        `needs_cosigner`). The operators who can extend a business day are the network's governor,
+        and the root account and reviewers of the asset's issuer.
 
         Args:
             asset: The asset code.
-            by: The duration to add. The transaction contains the resulting times, so sending it
-                twice does not extend the day twice.
-            day: The business date. Defaults to the day that is open or opens next.
+            by: The duration to add. The transaction contains the new times rather than the
+                duration, so sending it twice does not extend the day twice.
+            day: The business date. Defaults to the current business day, or to the next one if none
+                is open.
             customers: Whether to postpone the customer cut-off as well.
             cosigner: The second operator's account.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
 
         Returns:
             The unsigned transaction.
@@ -178,10 +181,11 @@ class CalendarsMixin(GovernanceMixin):
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`. A repeated call returns the first outcome.
+            `Settled`, `Rejected` or `Expired`. A retry returns the outcome of the original call.
 
         Raises:
-            NotSent: The endorsement is missing. Nothing was sent, and the id is still unused.
+            NotSent: The transaction lacks a required endorsement (see `endorse`). The transaction
+                was not sent, so its id is still unused.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Repeat the call.
         """

@@ -14,9 +14,10 @@ class ControlQueriesMixin(GovernanceMixin):
     """The read-only `Wallet` methods for controls."""
 
     async def controls(self, account: AccountId | str) -> AccountControls:
-        """Return an account's proven restrictions, linked customer and account-level limit rows.
+        """Return an account's verified restrictions, linked customer and account-level AML rules.
 
-        The result is confidential. The token must belong to the account's bank or a supervisor.
+        The result is confidential. The access token must belong to the account's bank or a
+        supervisor.
 
         Args:
             account: The account to query.
@@ -27,18 +28,20 @@ class ControlQueriesMixin(GovernanceMixin):
         Raises:
             NotSent: `account` is malformed.
             NotFound: The account does not exist.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()
         return await read_controls(self.reader, self.checker, parse_account_id(account))
 
     async def has_public_seed(self, account: AccountId | str) -> bool:
-        """Return whether an account still has a public seed, verified by proofs.
+        """Return whether an account's seed, the value that hides its balances, is still public.
+
+        The result is verified with state proofs.
 
         If the seed is public, other banks can infer the account's balances until `replace_seed` is
-        called. The token must belong to the account's bank or a supervisor.
+        called. The access token must belong to the account's bank or a supervisor.
 
         Args:
             account: The account to query. Only root accounts start with a public seed.
@@ -50,8 +53,8 @@ class ControlQueriesMixin(GovernanceMixin):
         Raises:
             NotSent: `account` is malformed.
             NotFound: The account does not exist.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         account_controls = await self.controls(account)
@@ -66,11 +69,12 @@ class ControlQueriesMixin(GovernanceMixin):
             change: The unsigned transaction, for example from an approval file.
 
         Returns:
-            The same transaction with its description. Pass it to `apply_change` to approve it.
+            The same transaction with its description. To approve the change, pass the result to
+            `apply_change`.
 
         Raises:
-            Denied: The token is invalid or may not read the current values.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read the current values.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()
@@ -91,20 +95,20 @@ class ControlQueriesMixin(GovernanceMixin):
     async def replay_change(self, planned: PlannedChange, *, days: int = 30) -> LimitReplay:
         """Report which past payments a change of limits would have treated differently.
 
-        The books service computes the result, which is not verified. The replay covers only the
-        accounts that the token may read.
+        The books service runs the replay, and the wallet does not verify the result. The replay
+        covers only the accounts that the caller is permitted to read.
 
         Args:
             planned: The result of `plan_change` or `review_change`.
             days: The number of past days to replay, from 1 to 92.
 
         Returns:
-            The payment totals for each result, and the first payments that would be affected.
+            Payment totals grouped by AML decision, and the first payments that would be affected.
 
         Raises:
-            NotSent: The change has no limit rows, basic limits or tiers.
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this data.
+            NotSent: The change does not modify any AML rules, basic limits or tiers.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this data.
             Unreachable: The books service did not respond.
         """
         self._check_open()

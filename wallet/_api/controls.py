@@ -58,19 +58,19 @@ class ControlsMixin(GovernanceMixin):
     ) -> Outcome:
         """Restrict an account or its customer, effective from the next transaction.
 
-        The wallet's account must be a reviewer at the holder's bank or, with `order`, the freeze
-        authority. The holder is not notified.
+        The wallet's account must be a reviewer at the account holder's bank. If you pass `order`,
+        the wallet's account must be the freeze authority instead. The holder is not notified.
 
         Args:
             holder: The account to restrict.
             flags: The `RestrictionFlag` values to add.
-            amount: For BLOCK_AMOUNT, the amount to block. This replaces any amount of this asset
-                that is already blocked under the same `reference` or `order`.
+            amount: For BLOCK_AMOUNT, the amount to block. The new amount replaces any amount of the
+                same asset that is already blocked under the same `reference` or `order`.
             asset: For BLOCK_AMOUNT, the asset code.
             customer: Whether to restrict all accounts that belong to the same customer.
             reference: A 32-byte value that identifies this restriction within the bank.
             order: For the freeze authority, the SHA-256 hash of the legal order.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
@@ -109,17 +109,17 @@ class ControlsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Lift one restriction, or some of its flags. Other restrictions remain in effect.
+        """Lift a restriction, or only some of its flags. Other restrictions remain in effect.
 
         Args:
             holder: The restricted account.
             flags: The `RestrictionFlag` values to lift. Defaults to all of them. Lifting
                 BLOCK_AMOUNT unblocks the amounts in all assets.
             customer: Whether the restriction applies to the customer who owns the account.
-            reference: The reference of the bank's restriction. For a screening hit, this is the
-                digest of the declined payment.
+            reference: The reference of the bank's restriction. If a screening hit caused the
+                restriction, the reference is the digest of the declined payment.
             order: For the freeze authority, the hash of the legal order to lift.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
@@ -155,12 +155,13 @@ class ControlsMixin(GovernanceMixin):
     ) -> Outcome:
         """Permanently assign accounts of the wallet's bank to one customer.
 
-        Per-customer limits then apply to these accounts combined, including their earlier payments.
+        Per-customer limits then apply to the linked accounts combined, including their earlier
+        payments.
 
         Args:
             customer: The customer's pseudonym, from `customer_pseudonym`.
-            accounts: The accounts to link. A customer can have up to 32.
-            id: The idempotency key, as in `pay`. Random by default.
+            accounts: The accounts to link. A customer can have up to 32 linked accounts.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
@@ -190,16 +191,17 @@ class ControlsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Replace the secret seed that hides an account's balances and findings from other banks.
+        """Replace the secret seed that hides an account's balances and AML results from other
+        banks.
 
         Every bank must replace the seed of its root account once, because the initial seed is in
-        the genesis file. Pending payments, limits and restrictions are unaffected. The new seed can
-        be derived from the receipt, so do not share the receipt.
+        the genesis file. Replacing the seed does not affect pending payments, limits or
+        restrictions. The new seed can be derived from the receipt, so do not share the receipt.
 
         Args:
             holder: The account to change. Defaults to the wallet's account. A bank's root account
                 may change any account of that bank.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
@@ -234,22 +236,23 @@ class ControlsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         valid_for_s: int | None = None,
     ) -> Seize:
-        """Build a transaction that moves restricted money, without signing or sending it.
+        """Build a transaction that seizes restricted funds, without signing or sending it.
 
         A seizure needs two signatures. Either `cosigner` calls `endorse` before you call `seize`,
-        or two keys of the wallet's account sign it (see `wallet.core.approvals` and
+        or two keys of the wallet's account sign the transaction (see `wallet.core.approvals` and
         `needs_cosigner`).
 
         Args:
             holder: The account to debit.
-            creditor: The account to credit. A bank must use one of its own accounts that is blocked
-                for debits and is not linked to a customer.
+            creditor: The account to credit. A bank must move seized funds to one of its own
+                accounts, which must be blocked for debits and not linked to a customer.
             amount: The amount, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
             reference: The reference of the bank's restriction that covers the amount.
-            order: For the freeze authority, the hash of the order that covers the amount.
-            cosigner: A second reviewer at the sender's institution or, with `order`, the governor.
-            id: The idempotency key, as in `pay`. Random by default.
+            order: For the freeze authority, the hash of the legal order that covers the amount.
+            cosigner: A second reviewer at the sender's institution. If you pass `order`, the
+                network's governor can also cosign.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             valid_for_s: The number of seconds after which the seizure expires if it has not been
                 included in a block.
 
@@ -284,10 +287,11 @@ class ControlsMixin(GovernanceMixin):
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`. A repeated call returns the first outcome.
+            `Settled`, `Rejected` or `Expired`. A retry returns the outcome of the original call.
 
         Raises:
-            NotSent: The endorsement is missing. Nothing was sent, and the id is still unused.
+            NotSent: The transaction lacks a required endorsement (see `endorse`). The transaction
+                was not sent, so its id is still unused.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -300,11 +304,14 @@ class ControlsMixin(GovernanceMixin):
         *,
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Approve a limit change as the limit author, or a seizure or day extension as a cosigner.
+        """Approve another account's limit change, seizure or business day extension.
 
-        The endorsement covers exactly this transaction, including its id and deadline, and cannot
-        be withdrawn. A different account with different keys must then sign and send the
-        transaction.
+        The `limit-author` role endorses limit changes, and a cosigner endorses seizures and
+        extensions.
+
+        The endorsement applies to one exact transaction, including its id and deadline, and cannot
+        be withdrawn. The endorsed transaction must be signed and sent by another account, with
+        different keys.
 
         Args:
             what: The planned change, the unsigned transaction, or its digest.
@@ -347,7 +354,9 @@ class ControlsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Assign or vacate a role of the wallet's bank. The wallet must use the root account.
+        """Assign one of the bank's roles to an account, or leave the role unassigned.
+
+        The wallet must use the bank's root account.
 
         Args:
             role: "attester", which attests to scores and screening results; "limit-author",
@@ -355,8 +364,8 @@ class ControlsMixin(GovernanceMixin):
                 which the bank pays for its customers; "account-opener", which opens accounts;
                 "issuer", which issues and redeems the bank's assets; or "credential-signer", whose
                 keys sign payee credentials.
-            holder: An account of the bank, or None to vacate the role.
-            id: The idempotency key, as in `pay`. Random by default.
+            holder: An account of the bank, or None to leave the role unassigned.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:

@@ -65,34 +65,36 @@ class DealsMixin(InstructionsMixin):
         """Commit this account to a deal.
 
         When the first side commits, its funds are reserved. When the other side commits to the same
-        terms, all legs settle in one block. Every party can see all legs.
+        terms, all legs settle in one block. Every party to a deal can see all of its legs.
 
         The deal's name is the idempotency key. Repeating the call with the same terms, from any
-        machine and at any time, returns the state of the earlier commitment. If that commitment was
-        rejected, for example for insufficient funds, the call makes a new attempt. The deadline is
-        one of the terms, so a retry must use the same deadline.
+        machine and at any time, returns the state of the earlier commitment. If your earlier
+        commitment was rejected, for example for insufficient funds, the call makes a new attempt.
+        The deadline is part of the deal's terms, so a retry must use the same deadline.
 
         Args:
-            deal: The terms, or their text. If the counterparty wrote the terms, review them first.
-            again: Commit even though the same terms were cancelled earlier. By default, the call
-                returns the earlier cancellation, so that a late retry cannot reinstate a cancelled
-                deal.
+            deal: The deal's terms, as a `Deal` or in text form. If the counterparty drafted the
+                terms, review them before you commit.
+            again: Commit even if an earlier commitment to the same terms was cancelled. Without
+                `again`, the call only reports the earlier cancellation, so that a late retry cannot
+                reinstate a cancelled deal.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is in a block or has provably expired.
 
         Returns:
-            `Settled` if all legs have settled. `Interim` if the counterparty has yet to commit;
-            pass it to `wait_for_outcome`. Otherwise `Rejected` or `Expired`. If the reason is
-            TERMS_DIFFER, call `deal_status` to list the differences.
+            The result is `Settled` if all legs of the deal have settled. The result is `Interim` if
+            the counterparty has yet to commit; pass it to `wait_for_outcome`. Otherwise `Rejected`
+            or `Expired`. After a rejection with TERMS_DIFFER, call `deal_status` to see how the two
+            sides' terms differ.
 
         Raises:
             NotSent: The terms are invalid or past their deadline, or this account has a committed
                 or settled deal with the same name but different terms.
             Archived: This account has committed or settled a deal with this name, but no server has
-                the receipt. Do not commit it again under a new name.
+                the receipt. Do not retry the deal with a new name, because it could settle twice.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The deal may still settle. Repeat the call.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached, or the deadline has passed and no server can
                 tell whether the deal settled. Nothing was sent.
         """
@@ -123,22 +125,25 @@ class DealsMixin(InstructionsMixin):
     ) -> Outcome:
         """Withdraw this account's commitment to a deal, and release the reserved funds.
 
-        You can cancel until the counterparty commits. Repeating the call with the same terms
-        returns the first result with `settled_before` set. It does not cancel a later commitment.
+        You can cancel a deal until the counterparty commits. Repeating the call with the same terms
+        returns the original outcome with `settled_before` set. A retry does not cancel any
+        commitment that you made after the first call.
 
         Args:
-            deal: The terms, or their text. If you have tried to commit to these exact terms, the
-                call refers to that attempt, even if it has ended. Otherwise, only the deal's name
-                and payers have to match.
-            again: Cancel the current commitment under this name, even though these terms were
-                cancelled or have ended in another way.
+            deal: The deal's terms, as a `Deal` or in text form. If you have tried to commit to
+                these exact terms, the cancellation applies to that attempt, even if it is no longer
+                pending. If you never submitted these exact terms, the call finds your commitment by
+                the deal's name and payers.
+            again: Cancel your current commitment to the deal with this name, even if an earlier
+                commitment to the same terms was already cancelled or has otherwise ended.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
             The outcome of the cancellation, which is a separate transaction. `Settled` means that
-            your side was withdrawn. `Rejected` with NOT_PENDING means that your side was no longer
-            pending. Check `deal_status`, because the deal may have settled.
+            your commitment to the deal was withdrawn. `Rejected` with NOT_PENDING means that your
+            commitment to the deal was no longer pending. Check `deal_status`, because the deal may
+            have settled.
 
         Raises:
             NotSent: The terms are invalid. Nothing was sent.
@@ -146,9 +151,9 @@ class DealsMixin(InstructionsMixin):
             Archived: The deal has settled or is committed, but no server has the receipt.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The cancellation may still take effect. Repeat the call.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached, or no server can tell whether this account is
-                committed. Nothing was sent, so the deal may still settle.
+                committed. No cancellation was sent, so the deal may still settle.
         """
         deal_terms = await self._parse_deal(deal)
         self.used_ids.expire_cached_height()
@@ -180,21 +185,22 @@ class DealsMixin(InstructionsMixin):
     async def deal_status(self, deal: Deal | str, *, timeout_s: float | None = None) -> DealStatus:
         """Return the state of a deal, and how your terms differ from the committed terms.
 
-        Both sides are verified against their receipts. The wallet trusts the books service to
-        report that the counterparty has committed.
+        Each side's commitment is verified against its receipt. The wallet trusts the books service
+        to report that the counterparty has committed.
 
         Args:
-            deal: The terms, or their text.
+            deal: The deal's terms, as a `Deal` or in text form.
             timeout_s: How long to retry each lookup, in seconds.
 
         Returns:
-            The status. It is truthy only if the deal has settled with these terms.
+            The status. The status is truthy only if the deal has settled with these terms.
 
         Raises:
             NotSent: The terms are invalid, or this account is not a payer in the deal.
-            BadFile: `network.json` lists no books service, and this account is not committed.
+            BadFile: `network.json` lists no books service, and this account has not committed to
+                the deal.
             Archived: The deal has settled or is committed, but no server has the receipt.
-            Denied: The token is invalid or may not read this account.
+            Denied: The access token is invalid or lacks permission to read this account.
             Unreachable: Too few servers responded, or none has the account's history.
         """
         deal_terms = await self._parse_deal(deal)
@@ -229,8 +235,8 @@ class DealsMixin(InstructionsMixin):
             The deals, oldest first.
 
         Raises:
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Untrusted: A response failed verification.
             Unreachable: The books service or the nodes did not respond.
         """

@@ -106,10 +106,10 @@ class GovernanceMixin(SubmissionMixin):
 
         Args:
             what: The path of a change file, or its content as a mapping.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. The default validity is 600 seconds, or the network's
-                maximum validity if that is lower.
+                been included in a block. By default a transaction is valid for 600 seconds, capped
+                at the network's maximum.
 
         Returns:
             The unsigned transaction and its description. Pass the result to `apply_change`.
@@ -118,8 +118,8 @@ class GovernanceMixin(SubmissionMixin):
             NotSent: The change is invalid on this network; the message gives the line and the
                 cause.
             BadFile: The change file cannot be read.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()
@@ -165,20 +165,21 @@ class GovernanceMixin(SubmissionMixin):
         wait: Wait = "final",
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Change AML limits, tiers, assets or roles. The wallet's account must hold the required
-        role.
+        """Change AML limits, tiers, assets or roles.
 
-        To collect several signatures, use `wallet.core.approvals`.
+        The wallet's account must hold the role that the change requires.
+
+        If the transaction needs several signatures, collect them with `wallet.core.approvals`.
 
         Args:
             what: The path of a change file, its content as a mapping, or the result of
                 `plan_change`. A change that comes from `plan_change` keeps the id and deadline that
                 it was planned with.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. The default validity is 600 seconds, or the network's
-                maximum validity if that is lower.
-            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+                been included in a block. By default a transaction is valid for 600 seconds, capped
+                at the network's maximum.
+            wait: The transaction status to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -188,11 +189,11 @@ class GovernanceMixin(SubmissionMixin):
 
         Raises:
             BadFile: The change file cannot be read.
-            NotSent: An argument is invalid, or the limit author has not endorsed the change (see
-                `endorse`). Nothing was sent.
+            NotSent: An argument is invalid, or the account with the `limit-author` role has not
+                endorsed the change (see `endorse`). Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         change = what
@@ -206,18 +207,21 @@ class GovernanceMixin(SubmissionMixin):
     change = apply_change
 
     async def check_endorsement(self, transaction: Transaction) -> None:
-        """Check that a change, seizure or extension has the endorsement that the ledger requires.
+        """Check that a limit change, seizure or business day extension has been endorsed, if the
+        ledger requires it.
 
         A rejection with ENDORSEMENT_MISSING would consume the transaction's id, so `apply_change`
-        and `seize` call this method first. If the token cannot read the endorser's transactions,
-        the wallet skips the check and leaves it to the ledger.
+        and `seize` call this method first. If the access token cannot read the endorser's
+        transactions, the wallet skips the check and leaves it to the ledger.
 
         Args:
-            transaction: The transaction. See `needs_cosigner` for a seizure or extension.
+            transaction: The transaction. To find out whether a seizure or business day extension
+                needs an endorsement, call `needs_cosigner`.
 
         Raises:
-            NotSent: The endorsement is missing. The id is still unused.
-            Untrusted: No node returned a valid proof.
+            NotSent: The transaction lacks a required endorsement (see `endorse`). The id is still
+                unused.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()
@@ -241,11 +245,11 @@ class GovernanceMixin(SubmissionMixin):
         raise NotSent(RejectReason.ENDORSEMENT_MISSING, detail)
 
     async def needs_cosigner(self, transaction: Seize | ExtendDay) -> bool:
-        """Return whether a seizure or extension needs a cosigner in addition to its sender's keys.
+        """Return whether a seizure or business day extension needs a cosigner's endorsement.
 
-        Two of the sender's keys are sufficient without a cosigner only if the sender is a root
-        account acting at its own bank, the governor, or the freeze authority. The freeze authority
-        must use the keys that it had when the governor appointed it.
+        Only three kinds of sender can sign with two of their own keys instead of using a cosigner:
+        the network's governor, the freeze authority, and a root account acting at its own bank. The
+        freeze authority must use the keys that it had when the governor appointed it.
 
         Args:
             transaction: The transaction, signed or not.
@@ -255,8 +259,8 @@ class GovernanceMixin(SubmissionMixin):
             transaction, the account's current keys are checked.
 
         Raises:
-            Denied: The token is invalid or may not read the sender's account.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read the sender's account.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         sender = await self.balance(AccountId(transaction.account))
@@ -288,15 +292,15 @@ class GovernanceMixin(SubmissionMixin):
     ) -> Outcome:
         """Upgrade the network's protocol level permanently, starting with the next block.
 
-        The wallet must use the governor's root account.
+        The wallet must use the root account of the network's governor.
 
         Args:
             ready: The validators' readiness signatures, as returned by `collect_readiness`.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. The default validity is 600 seconds, or the network's
-                maximum validity if that is lower.
-            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+                been included in a block. By default a transaction is valid for 600 seconds, capped
+                at the network's maximum.
+            wait: The transaction status to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
             keep: Called with the signed transaction before it is sent. Store the transaction,
@@ -310,7 +314,7 @@ class GovernanceMixin(SubmissionMixin):
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         if ready.enough:

@@ -79,8 +79,8 @@ class HoldsMixin(InstructionsMixin):
     async def wait_for_outcome(
         self, payment: Interim | Reference, *, timeout_s: float | None = None
     ) -> FinalOutcome:
-        """Wait until a held payment, an authorization or a side of a deal is final, and return its
-        verified outcome.
+        """Wait until a held payment, an authorization or a commitment to a deal is final, and
+        return its verified outcome.
 
         A hold expires at the payment's deadline if no decision is made before then. This call
         changes nothing on the ledger, so you can repeat it at any time and from any process.
@@ -161,8 +161,8 @@ class HoldsMixin(InstructionsMixin):
             The held payments, oldest first.
 
         Raises:
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not list held payments.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to list held payments.
             Untrusted: A response failed verification.
             Unreachable: The books service or the nodes did not respond.
         """
@@ -231,13 +231,15 @@ class HoldsMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Release a held payment of the wallet's bank. The wallet's account must be a reviewer.
+        """Release a payment that is held for manual review at the wallet's bank.
+
+        The wallet's account must be a reviewer.
 
         Args:
             payment: The held payment. Pass an entry from the list that `held_payments()` returns,
                 or the payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex
                 digits).
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -246,8 +248,9 @@ class HoldsMixin(InstructionsMixin):
             of the held payment. `Settled` means that the decision was recorded; `wait_for_outcome`
             returns the payment's outcome. `Rejected` with the reason NOT_WAITING means that the
             payment is no longer held. The reasons NOT_PERMITTED, OWN_PAYMENT and SECOND_PERSON mean
-            that a different reviewer must make the decision. For a split or a payment with
-            `review_until`, NOT_PENDING replaces NOT_WAITING and NOT_PERMITTED.
+            that a different reviewer must make the decision. For a split payment or a payment sent
+            with `review_until`, the rejection reason is NOT_PENDING instead of NOT_WAITING or
+            NOT_PERMITTED.
 
         Raises:
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
@@ -255,7 +258,7 @@ class HoldsMixin(InstructionsMixin):
             NotFound: The payment is unknown.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         return await self._submit_hold_decision(payment, Ruling.LET_GO, id, timeout_s)
@@ -267,7 +270,8 @@ class HoldsMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Deny a held payment of the wallet's bank and return the reserved funds to the payer.
+        """Deny a payment that is held for manual review at the wallet's bank, and return the
+        reserved funds to the payer.
 
         One reviewer is always sufficient to deny a payment.
 
@@ -275,12 +279,12 @@ class HoldsMixin(InstructionsMixin):
             payment: The held payment. Pass an entry from the list that `held_payments()` returns,
                 or the payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex
                 digits).
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
-            The outcome of the decision, as for `release`.
+            The outcome of the transaction that records the reviewer's decision (see `release`).
 
         Raises:
             NotSent: An argument is invalid, or the payment is not a held payment: it is not in a
@@ -288,7 +292,7 @@ class HoldsMixin(InstructionsMixin):
             NotFound: The payment is unknown.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         return await self._submit_hold_decision(payment, Ruling.DENY, id, timeout_s)
@@ -307,7 +311,7 @@ class HoldsMixin(InstructionsMixin):
             payment: The held payment. Pass an entry from the list that `held_payments()` returns,
                 or the payment's `Interim` outcome, `Reference` or digest (32 bytes or 64 hex
                 digits).
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -322,7 +326,7 @@ class HoldsMixin(InstructionsMixin):
             NotFound: The payment is unknown.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         return await self._submit_hold_decision(payment, Ruling.CANCEL, id, timeout_s)
@@ -340,15 +344,16 @@ class HoldsMixin(InstructionsMixin):
         account.
 
         Args:
-            reviewers: The accounts that may review, in addition to the root account. They replace
-                the current reviewers.
+            reviewers: The accounts that may review held payments, in addition to the root account.
+                They replace the current reviewers.
             dual_approval_above: Per asset code, the amount above which a release requires two
-                reviewers. If you omit it, one reviewer can release any payment. If you pass it,
-                payments in unlisted assets always require two reviewers.
-            id: The idempotency key, as in `pay`. Random by default.
+                reviewers. By default, one reviewer can release any payment. If you pass
+                `dual_approval_above`, payments in assets that it omits always require two
+                reviewers.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             valid_for_s: The number of seconds after which the transaction expires if it has not
-                been included in a block. The default validity is 600 seconds, or the network's
-                maximum validity if that is lower.
+                been included in a block. By default a transaction is valid for 600 seconds, capped
+                at the network's maximum.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -359,7 +364,7 @@ class HoldsMixin(InstructionsMixin):
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
@@ -416,12 +421,13 @@ class HoldsMixin(InstructionsMixin):
             subject: The kind of attestation.
             value: The attested value, such as a score in basis points.
             basis: The hash of the source of the attested value, such as the fraud model that
-                produced a score. Replace 16 bytes of the hash with a random salt. Otherwise, the
-                payer can infer the attested value from a state proof.
+                produced a score. Replace 16 bytes of the `basis` hash with a random salt. Without a
+                salt, the payer can infer the attested value from a state proof.
             valid_for_s: The number of seconds for which the attestation is valid. An attestation
-                cannot be renewed. Use a few minutes if a missing attestation blocks the payment.
-                Otherwise, keep the attestation valid until the payment's deadline. The default is
-                slightly less than the network's maximum validity.
+                cannot be renewed. If the payment cannot settle without the attestation, use a
+                validity of a few minutes. If the payment can settle without the attestation, keep
+                the attestation valid until the payment's deadline. The default validity is slightly
+                shorter than the network's maximum.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -434,7 +440,7 @@ class HoldsMixin(InstructionsMixin):
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
@@ -459,14 +465,14 @@ class HoldsMixin(InstructionsMixin):
             account: The account to query. Defaults to the wallet's account.
 
         Returns:
-            The limits, computed from proven state records as of `Limits.height`. The limit rows
-            (`Limits.rules`), and the reserved and queued payments in the 24-hour total, are
-            reported by one node without proof.
+            The limits, computed from proven state records as of `Limits.height`. Two parts of the
+            result come from one node and are not verified: the AML rules (`Limits.rules`), and the
+            reserved and queued payments in the 24-hour total.
 
         Raises:
             NotSent: `account` is malformed.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()

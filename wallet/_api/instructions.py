@@ -54,27 +54,28 @@ class InstructionsMixin(SubmissionMixin):
     ) -> Outcome:
         """Pay up to 16 accounts atomically: either all accounts are paid or none are.
 
-        Each payee sees its share as an ordinary incoming payment. The receipt shows every share to
-        every payee. The payer's limits apply to the total.
+        Each payee sees its share as an ordinary incoming payment. Every payee can see all the other
+        payees' shares in the receipt. The payer's limits apply to the total amount of the split
+        payment.
 
         Args:
             split: The amount for each payee's account.
             asset: The asset code.
-            id: The idempotency key, as in `pay`. The order of the shares does not matter in a
-                retry. Random by default.
+            id: The idempotency key (see `Wallet.pay`). A retry may list the payees in a different
+                order. Random by default.
             review_until: Allow a hold for manual review until this time, as in `pay`.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
         Returns:
             `Settled`, `Rejected` or `Expired`, or `Interim` if the payment is held for review. The
-            outcome's `legs` lists the shares.
+            outcome's `legs` attribute lists each payee's share.
 
         Raises:
             NotSent: An argument is invalid.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instruction_support("A split payment")
@@ -94,7 +95,7 @@ class InstructionsMixin(SubmissionMixin):
         Args:
             amount: The amount, as a string such as "12.50" or a `Decimal`.
             asset: The asset code.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -105,7 +106,7 @@ class InstructionsMixin(SubmissionMixin):
             NotSent: An argument is invalid.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instruction_support("A redemption")

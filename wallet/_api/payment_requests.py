@@ -85,13 +85,14 @@ class PaymentRequestsMixin(AuthorizationsMixin):
     ) -> PaymentRequest:
         """Create a payment request, which asks a customer to pay this wallet's account.
 
-        Send the request's text, `str(request)`, to the customer. Also store the text with your
+        Send the request's text, `str(request)`, to the customer. Store the request's text with your
         order, because you need it to check or refund the payment.
 
         The request is created locally and is not sent to the network. If the asset was added after
         the network was created, call `learn_assets` first. `BlockingWallet` does that
         automatically. `BlockingWallet` also checks that the network supports manual capture and
-        splits. This method works offline, so it skips that check.
+        splits. `Wallet.request` works offline, so it does not check which features the network
+        supports.
 
         Args:
             amount: The amount, or None to let the payer choose.
@@ -104,13 +105,13 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             badge: The payee credential: your bank's signed statement that you own this account (see
                 `sign_payee_credential`). A bank that requests payment to its own root account can
                 omit `badge`, provided that the account requires only one signature.
-            capture: With "manual", paying the request only reserves the amount. You then call
-                `capture` or `void`.
-            capture_within: With manual capture, how long the funds stay reserved. The default is 7
-                days and the maximum is 30 days.
-            split: The amount for each of up to 16 accounts, including your own. The amounts settle
-                together and must add up to `amount`. The wallet's key signs the split. A split
-                cannot be combined with manual capture.
+            capture: With "manual", paying the request only reserves the amount. Call `capture` to
+                collect the reserved funds, or `void` to return them.
+            capture_within: With manual capture, how long the funds stay reserved. An authorization
+                lasts 7 days by default, and at most 30 days.
+            split: The amount for each of up to 16 accounts, including your own. The shares of a
+                split payment settle atomically and must add up to `amount`. The list of shares is
+                signed with the wallet's key. A split cannot be combined with manual capture.
 
         Returns:
             The payment request.
@@ -211,12 +212,14 @@ class PaymentRequestsMixin(AuthorizationsMixin):
     expect = register_request
 
     def read_request(self, request: PaymentRequest | str) -> PaymentRequest:
-        """Parse a payment request and verify it offline, against the bank's keys in the genesis
-        document, or in its admission receipt in `trust.json`.
+        """Parse a payment request and verify it offline.
 
-        Offline verification fails if the bank has replaced its keys or uses a credential signer.
-        Before you show a request to a payer, use `verify_request`, which checks the bank's current
-        keys.
+        The keys of the payee's bank are read from the genesis document, or from the bank's
+        admission receipt in `trust.json`.
+
+        Offline verification fails if the bank has replaced its keys or has delegated signing to a
+        `credential-signer` account. Before you show a request to a payer, use `verify_request`,
+        which checks the bank's current keys.
 
         Args:
             request: The payment request, or its text.
@@ -226,8 +229,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
         Raises:
             NotSent: The request is malformed or belongs to another network, or the genesis keys did
-                not sign its payee credential. A split can be verified offline only if the payee is
-                a bank.
+                not sign its payee credential. A request for a split payment can be verified offline
+                only if the payee is a bank.
         """
         payment_request = PaymentRequest.read(request) if isinstance(request, str) else request
         issuer = self.banks.get(payment_request.badge.bank)
@@ -317,9 +320,10 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """Verify a payment request and pay it. The request is paid at most once, even if the call
         is repeated later or from another process.
 
-        If the payment is rejected, calling this method again makes a new attempt. You can also
-        retry this way if the payment expired. If the payee voided the payment or the payer
-        cancelled it, the call returns that rejection and reserves nothing, unless you pass `again`.
+        If the payment is rejected, calling this method again makes a new attempt. Calling the
+        method again also retries a payment that has expired. If the payee voided the payment or the
+        payer cancelled it, a retry returns the earlier `Rejected` outcome and reserves no funds,
+        unless you pass `again`.
 
         Args:
             request: The payment request, or its text.
@@ -332,8 +336,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             allow_hold: Allow a hold for manual review, as in `pay`. A hold for manual review never
                 lasts beyond the payment request's expiry.
             review_until: Allow a hold for manual review until this time, as in `pay`.
-            again: Pay even though an earlier payment was voided or cancelled. Pass it only when the
-                customer decides to pay again, and not in an automatic retry.
+            again: Pay even though an earlier payment was voided or cancelled. Pass `again` only
+                when the customer decides to pay again, and not in an automatic retry.
 
         Returns:
             The outcome, as for `pay`. `Settled.settled_before` is True if an earlier call paid the
@@ -346,7 +350,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             Held: An earlier attempt is held for manual review, and `allow_hold` is False.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         from tallystick.wallet.payment_requests.request_payer import pay_request
@@ -387,12 +391,13 @@ class PaymentRequestsMixin(AuthorizationsMixin):
     ) -> Outcome:
         """Refund a received payment in full or in part.
 
-        The total refunded never exceeds the payment, even with concurrent refunds. The original
-        payer and amount are read from the payment's receipt. If the access token cannot read
-        receipts, the wallet takes the payer and amount from the books service without proof.
+        The total refunded never exceeds the original payment's amount, even with concurrent
+        refunds. The original payer and amount are read from the payment's receipt. If the access
+        token cannot read receipts, the wallet takes the payer and amount from the books service
+        without proof.
 
         After a partial capture, at most the captured amount can be refunded. Each payee of a split
-        refunds its own leg, up to that leg's amount.
+        payment can refund only its own share.
 
         Args:
             payment: The received payment's history entry, its ledger position (`Entry.place`), or
@@ -400,36 +405,37 @@ class PaymentRequestsMixin(AuthorizationsMixin):
             amount: The amount to refund. Defaults to the amount that has not been refunded yet. If
                 the payment is already fully refunded, the call returns the last refund with
                 `settled_before` set.
-            idempotency_key: Your key for this refund, such as "line-1". A payment gets at most one
-                refund for each key, including the default empty string. A hash of the key is stored
-                on the ledger. Keep sensitive data out of the key: unless the original payment paid
-                a payment request, validators could guess the key from its hash.
-            request: The payment request that the original payment paid, if any. If there was a
-                request and you pass `idempotency_key`, you must also pass `request`, because a
-                secret in the request keeps validators from guessing the key. You can omit `request`
-                if you have registered it with `register_request`, or if you refund a leg of a split
-                or deal.
+            idempotency_key: Your key for this refund, such as "line-1". A payment is refunded at
+                most once per idempotency key, including the default key (an empty string). A hash
+                of the idempotency key is stored on the ledger. Keep sensitive data out of the key:
+                validators could guess it from its hash, unless the original payment was for a
+                payment request.
+            request: The payment request that the original payment paid, if any. If the payment was
+                for a request and you pass `idempotency_key`, you must also pass `request`, because
+                a secret in the request keeps validators from guessing the key. You can omit
+                `request` if you have registered it with `register_request`, or if you refund a leg
+                of a split or deal.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
             allow_hold: If True, a refund that an AML rule would reject can be held for manual
                 review instead. A held refund counts against the refundable amount.
-            leg: The leg to return, as an index into the payment's `legs`. Required only if this
-                account received several legs and `payment` refers to the whole payment.
+            leg: The leg to refund, as an index into the payment's `legs`. `leg` is required only if
+                this account received several legs and `payment` refers to the whole payment.
 
         Returns:
             The refund's outcome: `Settled`, `Rejected` or `Expired`, or `Interim` if it is held.
 
         Raises:
             RefundTooLarge: The amount exceeds the refundable amount.
-            NotSent: An argument is invalid, or the key was already used for a different amount
-                (ID_TAKEN).
+            NotSent: An argument is invalid, or the idempotency key was already used for a different
+                amount (ID_TAKEN).
             NotFound: The account's history has no entry at the ledger position that `payment`
                 gives.
-            Untrusted: The books service reported a payment that no receipt proves.
+            Untrusted: The books service reported a payment that has no valid receipt.
             Held: The same refund is already held for manual review, and `allow_hold` is False.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         from tallystick.wallet.payment_requests.refunds import refund
@@ -456,13 +462,13 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """Return the state of a payment request: open, authorized, processing, paid, refunding,
         refunded, cancelled or expired.
 
-        The state is derived from the ledger alone. Every process of your application therefore sees
-        the same state, even after its database is restored from a backup.
+        The request's state is derived only from ledger data. Every process of your application
+        therefore sees the same state, even after its database is restored from a backup.
 
         Args:
             request: A payment request that belongs to this account, or the request's text.
             receipts: Whether to verify each payment against its receipt. Split payments and
-                manually captured payments are always verified.
+                manually captured payments are always verified against their receipts.
             timeout_s: How long to retry each lookup of a refund.
 
         Returns:
@@ -471,8 +477,8 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         Raises:
             NotSent: The request belongs to another account or network.
             NotAccepted: The books service lags behind the ledger (reason `NOT_READY`). Retry later.
-            Unreachable: The books service or too many nodes do not respond.
-            Untrusted: The books service listed a payment that its receipt does not prove.
+            Unreachable: The books service did not respond, or too few nodes responded.
+            Untrusted: The books service listed a payment that does not match its receipt.
         """
         from tallystick.wallet.payment_requests.status import Authorizations, fetch_request_status
 
@@ -498,25 +504,26 @@ class PaymentRequestsMixin(AuthorizationsMixin):
         """Cancel one of this account's payment requests, and void its open authorizations.
 
         The cancellation is recorded on the ledger. Repeating the call has no effect. A payer who
-        still has the request's text can still send a payment. If that payment settles after the
-        cancellation, it gets the verdict `TOO_LATE` and does not count towards the request. Refund
-        the late payment.
+        still has the request's text can still send a payment. A payment that settles after the
+        request was cancelled is classified as `TOO_LATE` and does not count towards the request.
+        Refund the late payment.
 
         Args:
             request: A payment request that belongs to this account, or the request's text.
             timeout_s: The maximum time to wait for each transaction, in seconds.
 
         Returns:
-            The request's status, with `cancelled` set. Its state is `paid` if a payment settled
-            before the cancellation, and `processing` while a payment is held for review.
+            The request's status, with `cancelled` set. The request's state is `paid` if a payment
+            settled before the cancellation, and `processing` while a payment is held for review.
 
         Raises:
             NotSent: The request belongs to another account or network.
             NotAccepted: The validators refused the transaction, or the books service lags behind
                 the ledger. Repeat the call.
             OutcomeUnknown: The cancellation may still take effect. Repeat the call.
-            Denied: The token is invalid or does not permit the transaction.
-            Unreachable: The books service or too many nodes do not respond. Repeat the call.
+            Denied: The access token is invalid or does not permit the transaction.
+            Unreachable: The books service did not respond, or too few nodes responded. Repeat the
+                call.
         """
         from tallystick.wallet.payment_requests.cancellation import record_cancellation
 
@@ -574,8 +581,9 @@ class PaymentRequestsMixin(AuthorizationsMixin):
                 requires several signatures. If you pass `add_to`, the result keeps the expiry of
                 the partly signed credential, and `until` is ignored.
             bank: The bank's participant id, if the wallet has a key of the bank's
-                `credential-signer` account instead of a root key. Payers accept the credential
-                only while that account has the role and the key.
+                `credential-signer` account instead of a root key. Payers accept the credential only
+                while the signing account still holds both the `credential-signer` role and the key
+                that signed.
 
         Returns:
             The signed credential.

@@ -51,27 +51,27 @@ class QueriesMixin(BankQueriesMixin):
     ) -> Balance:
         """Return an account's proven balances.
 
-        The balances are current as of `Balance.time_ms`. They include this wallet's own payments,
-        unless none of the responding nodes has reached the blocks of those payments yet.
+        The balances are current as of `Balance.time_ms`. The balances reflect this wallet's own
+        payments, provided that at least one responding node has already processed them.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
             confirmed: Have the node check with a quorum that it is up to date, so that the result
-                includes everything that was final when the call started. Under PBFT, this check is
-                reliable with up to f faulty validators, the number that the network tolerates.
-                However, the wallet cannot verify that the queried node really checked with a
-                quorum.
+                includes everything that was final when the call started. Under PBFT, the quorum
+                check is reliable with up to f faulty validators, the number that the network
+                tolerates. However, the wallet cannot verify that the queried node really checked
+                with a quorum.
 
         Returns:
             The available balances and the reserved funds, with the account's keys and tier.
 
         Raises:
             NotSent: `account` is malformed.
-            NotFound: No node knows the account.
+            NotFound: No node has a record of the account.
             NotAccepted: `confirmed` is set and no node can reach a quorum of validators (reason
                 `NOT_CONFIRMED`).
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()
@@ -80,21 +80,22 @@ class QueriesMixin(BankQueriesMixin):
         return await add_reserved_funds(self.reader, self.terms, balance)
 
     async def state_record(self, name: str) -> ProvenRecord:
-        """Return one record of the certified state, with its verified proof.
+        """Return one record of the ledger state, with its verified proof.
 
-        On a confidential network, the proof consists of a quorum's signatures.
+        On a confidential network, the proof consists of signatures from a quorum of validators.
 
         Args:
             name: The record's name, such as `account/` followed by 40 hex digits, `asset/USD`,
                 `rules` or `members`.
 
         Returns:
-            The record. Its `value` is None if the proof shows that the record does not exist.
+            The record. The record's `value` is None if the proof shows that the record does not
+            exist.
 
         Raises:
             NotSent: `name` is not a valid record name.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         return await self._read_named_record(name, for_file=True)
@@ -138,8 +139,8 @@ class QueriesMixin(BankQueriesMixin):
 
         Args:
             account: The account to query. Defaults to the wallet's account.
-            limit: The maximum number of entries. The result can exceed this limit to include all
-                legs of the last payment.
+            limit: The maximum number of entries. The result can have more than `limit` entries in
+                order to include all legs of the last payment.
             newest_first: Whether to sort from newest to oldest.
             before: A paging cursor: return only entries before this `Entry.cursor`.
             after: A paging cursor: return only entries after this `Entry.cursor`.
@@ -161,8 +162,8 @@ class QueriesMixin(BankQueriesMixin):
             NotAccepted: A filter is invalid, or the books service lags behind the ledger
                 (NOT_READY).
             Untrusted: An entry is repeated, is out of order or does not match its receipt.
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Unreachable: The books service did not respond.
         """
         self._check_open()
@@ -199,8 +200,8 @@ class QueriesMixin(BankQueriesMixin):
         Raises:
             NotAccepted: The books service refused the request, for example because `period` is
                 invalid.
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Unreachable: The books service did not respond.
         """
         self._check_open()
@@ -219,8 +220,8 @@ class QueriesMixin(BankQueriesMixin):
         partial file.
 
         Args:
-            file: The path to write. Its extension selects the format: `.csv`, `.xlsx`, `.json` or
-                `.jsonl`.
+            file: The path to write. The file extension selects the format: `.csv`, `.xlsx`, `.json`
+                or `.jsonl`.
             period: The period, such as "2026-12-24", "2026-12" or "2026".
             account: The account to query. Defaults to the wallet's account.
             asset: Include only this asset.
@@ -232,7 +233,7 @@ class QueriesMixin(BankQueriesMixin):
             BadFile: The extension is not supported, or `network.json` lists no books service.
             NotAccepted: The books service refused the request, for example because `period` is
                 invalid.
-            Denied: The token is invalid or may not read this account.
+            Denied: The access token is invalid or lacks permission to read this account.
             Unreachable: The books service did not respond, or the download was interrupted.
             OSError: The file cannot be written.
         """
@@ -259,8 +260,8 @@ class QueriesMixin(BankQueriesMixin):
             NotFound: The books service has no account proofs for the period. See
                 `enable_statement_proofs`.
             Untrusted: The statement failed verification or does not cover the period.
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Unreachable: The books service did not respond.
         """
         self._check_open()
@@ -271,17 +272,18 @@ class QueriesMixin(BankQueriesMixin):
         self, account: AccountId | str | None = None, period: str | None = None
     ) -> None:
         """Ask the books service to save a proof of the account's state twice a day from now on.
-        `proven_statement` needs these proofs for the opening and closing balances.
+
+        `proven_statement` needs the saved proofs to verify the opening and closing balances.
 
         Args:
             account: The account. Defaults to the wallet's account.
             period: A past period, such as "2026-11", for which to generate proofs as well. Until
-                the proofs for that period are ready, `proven_statement` raises `NotFound`.
+                the proofs for `period` are ready, `proven_statement` raises `NotFound`.
 
         Raises:
             NotFound: Proofs for `period` cannot be generated.
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Unreachable: The books service did not respond.
         """
         self._check_open()
@@ -306,31 +308,32 @@ class QueriesMixin(BankQueriesMixin):
 
         With `async with wallet.incoming() as payments`, the stream starts on entering the `with`
         statement, so it includes payments that arrive before you begin to iterate. The stream
-        reconnects automatically. It raises `Unreachable` if the books service is down for
+        reconnects automatically. The stream raises `Unreachable` if the books service is down for
         `Timeouts.unreachable_s`, and resumes from the same position if you iterate again.
 
         To process each payment exactly once, save its ledger position (`place`) in the same
         database transaction that processes the payment. If you start with `after=None`, store the
-        stream's starting position (`payments.place`) immediately. Without that stored position, an
-        application that restarts before the first payment would resume from a later point in the
-        ledger. When a hold on one of the account's own payments ends and the reserved funds return,
-        the stream does not report those funds as an incoming payment. The stream logs a warning
-        for each entry that this SDK release cannot verify, and continues.
+        stream's starting position (`payments.place`) immediately. Without a stored starting
+        position, an application that restarts before the first payment would resume from a later
+        point in the ledger. Reserved funds that return to the account when a hold ends are not
+        reported as an incoming payment. The stream logs a warning for each entry that this SDK
+        release cannot verify, and continues.
 
-        Captures and your legs of splits and deals arrive as ordinary payments. If you receive
-        several assets in one payment, each has its own `place`. An authorization is not reported
-        until it is captured; see `pending_events`.
+        Funds that you receive from a capture, a split payment or a deal appear as ordinary
+        payments. If you receive several assets in one payment, each asset has its own ledger
+        position (`place`). An authorization is not reported until it is captured; see
+        `pending_events`.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
-            after: The `place` of the last payment that you processed, "0" for all payments, or None
-                to start now.
+            after: The ledger position (`place`) of the last payment that you processed, "0" for all
+                payments, or None to start now.
             asset: Yield only payments in this asset.
             receipts: Whether to verify each payment against its receipt.
             include_unknown: Whether to also yield entries that this SDK release cannot verify, such
-                as a payment type from a newer release. These entries have the status "unknown", an
-                amount of 0 and no receipt, and `received` is False. Do not resume from their
-                `place`.
+                as a payment type from a newer release. Unverifiable entries have the status
+                "unknown", an amount of 0 and no receipt, and `received` is False. Never pass an
+                unverifiable entry's `place` as `after`.
 
         Returns:
             An asynchronous iterator and context manager. The errors below are raised when you use
@@ -338,8 +341,8 @@ class QueriesMixin(BankQueriesMixin):
 
         Raises:
             Untrusted: A payment does not match its receipt.
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Unreachable: The books service did not respond.
         """
         self._check_open()
@@ -349,8 +352,10 @@ class QueriesMixin(BankQueriesMixin):
     def pending_events(
         self, account: AccountId | str | None = None, *, after: str | None = None
     ) -> AsyncGenerator[PendingEvent]:
-        """Stream the beginning and the end of each authorization and deal to which an account is a
-        party. Each event is verified against its receipt.
+        """Stream an event whenever an authorization or deal that involves an account starts or
+        ends.
+
+        Each event is verified against its receipt.
 
             async for event in wallet.pending_events(after="0"):
                 print(event.type, event.outcome.legs)
@@ -365,12 +370,12 @@ class QueriesMixin(BankQueriesMixin):
                 start when iteration begins.
 
         Returns:
-            An endless iterator over the events, in ledger order. It raises the errors below.
+            An infinite iterator over the events, in ledger order. It raises the errors below.
 
         Raises:
             Untrusted: An event does not have a valid receipt.
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Unreachable: The books service did not respond.
         """
         self._check_open()
@@ -381,8 +386,8 @@ class QueriesMixin(BankQueriesMixin):
         """Query every node for its status.
 
         Returns:
-            One unverified status per node, in network file order with observers last. If a query
-            fails, its `NodeStatus.error` is set.
+            One unverified status per node, in the order of `network.json`, with observers last. If
+            a query fails, its `NodeStatus.error` is set.
         """
         self._check_open()
         return await self.reader.status()
@@ -411,12 +416,13 @@ class QueriesMixin(BankQueriesMixin):
         """Return the network's protocol level and the highest level that each node supports.
 
         Returns:
-            The network's level and each node's highest supported level. Compare these levels to see
-            which validators need a software update before the next protocol upgrade.
+            The network's level and each node's highest supported level. Compare the nodes'
+            supported levels to see which validators need a software update before the next protocol
+            upgrade.
 
         Raises:
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()
@@ -432,13 +438,14 @@ class QueriesMixin(BankQueriesMixin):
     async def list_outdated_clients(self, level: int) -> OutdatedClients:
         """List recent clients of the nodes and books service that may not support a protocol level.
 
-        With a bank's token, the list has only that bank's clients. The governor sees all clients.
+        If the access token belongs to a bank, the list contains only that bank's clients. The
+        governor sees all clients.
 
         Args:
             level: The protocol level to upgrade to.
 
         Returns:
-            The clients that reported an older level, or no level, in the last seven days. If a
+            The clients that reported an older protocol level, or none, in the last seven days. If a
             server fails or refuses the request, the call lists that server in
             `OutdatedClients.gaps` instead of raising an error.
 
@@ -450,7 +457,9 @@ class QueriesMixin(BankQueriesMixin):
 
     async def collect_readiness(self, level: int, given: Sequence[ReadyAnswer] = ()) -> Readiness:
         """Collect a signed statement from each validator that its software supports a protocol
-        level. A protocol upgrade requires these signed statements of readiness.
+        level.
+
+        A protocol upgrade requires the validators' readiness signatures.
 
         The wallet's token must have the scope `operate` or belong to the network's governor;
         otherwise nodes refuse to sign. A validator's readiness signature is valid for at most one
@@ -465,8 +474,8 @@ class QueriesMixin(BankQueriesMixin):
             `raise_level`.
 
         Raises:
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         self._check_open()

@@ -64,9 +64,9 @@ class QueuesMixin(InstructionsMixin):
     ) -> Outcome:
         """Pay immediately if possible, or else place the payment in the bank's queue.
 
-        Only a bank's root account and its settlement account can queue payments. For any other
-        account, this method sends an ordinary payment. The cut-offs of the asset's business day
-        apply.
+        Only a bank's root account and its settlement account can queue payments. For an account
+        that cannot queue payments, this method sends an ordinary payment. The payment is subject to
+        the cut-off times of the asset's business day.
 
         Args:
             creditor: The payee's account.
@@ -76,28 +76,28 @@ class QueuesMixin(InstructionsMixin):
                 order, and block the account's normal payments while they are queued.
             earliest: The earliest settlement time, as a time or as a duration from now.
             latest: When the payment expires if it is still queued, as a time or as a duration from
-                now. The default is 24 hours after the payment becomes due, and the maximum is 30
-                days.
+                now. By default a queued payment expires 24 hours after it becomes due; the maximum
+                is 30 days.
             for_customer: Whether this is a customer payment, subject to the customer cut-off.
             allow_hold: Whether a funded payment can be held for manual review until `latest`.
-            id: The idempotency key, as in `pay`. A repeated call returns the first payment's latest
-                outcome, and does not change its priority or times. Random by default.
-            payload_root: A commitment to off-ledger details, as in `pay`.
-            wait: The state to wait for: "received", "accepted" or "ordered". To wait for a queued
-                payment's final outcome, call `wait_for_outcome`.
+            id: The idempotency key (see `Wallet.pay`). A retry returns the original payment's
+                latest outcome, and does not change its priority or times. Random by default.
+            payload_root: A hash that links the payment to off-ledger data (see `pay`).
+            wait: The transaction status to wait for: "received", "accepted" or "ordered". To wait
+                for a queued payment's final outcome, call `wait_for_outcome`.
             timeout_s: The maximum time to wait, in seconds.
             keep: Called with the signed transaction before it is sent.
 
         Returns:
-            `Settled`, `Rejected` or `Expired`, or `Interim` with `is_queued` set. The reasons
-            QUEUE_FULL, AFTER_CUSTOMER_CUTOFF, AFTER_INTERBANK_CUTOFF and BUSINESS_DAY_CLOSED are
-            final and consume the id.
+            `Settled`, `Rejected` or `Expired`. A queued payment returns `Interim` with `is_queued`
+            set. A rejection with QUEUE_FULL, AFTER_CUSTOMER_CUTOFF, AFTER_INTERBANK_CUTOFF or
+            BUSINESS_DAY_CLOSED is final, and the payment's id cannot be reused.
 
         Raises:
             NotSent: An argument is invalid.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Repeat the call with the same `id`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         await self._require_instruction_support("A queued payment", LEVEL)
@@ -134,7 +134,7 @@ class QueuesMixin(InstructionsMixin):
         return await self._send_instruction(draft, id is not None, timeout_s, wait, keep)
 
     async def queue(self, asset: str, *, bank: int | None = None) -> PaymentQueue:
-        """Return a bank's queue in one asset, with a proof that it is complete.
+        """Return a bank's queued payments in one asset, with a proof that none is omitted.
 
         Args:
             asset: The asset code.
@@ -146,8 +146,8 @@ class QueuesMixin(InstructionsMixin):
 
         Raises:
             NotSent: The asset is unknown.
-            Denied: The token is invalid or may not read this queue.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this queue.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         await self._require_asset("A queue", asset)
@@ -163,7 +163,9 @@ class QueuesMixin(InstructionsMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Remove a payment from the queue. The payment ends as `Rejected` with the reason REVOKED.
+        """Remove a payment from the queue.
+
+        The cancelled payment's outcome is `Rejected` with the reason REVOKED.
 
         The wallet's account must be the payer, the root account of the payer's bank, or a reviewer
         at that bank.
@@ -171,8 +173,8 @@ class QueuesMixin(InstructionsMixin):
         Args:
             payment: An entry of `queue`, the payment's `Interim` outcome or `Reference`, or the id
                 with which the wallet's account sent it.
-            id: The idempotency key of the cancellation. By default it is derived from the payment,
-                so a repeated call returns the first result.
+            id: The idempotency key of the cancellation. The default key is derived from the
+                payment, so a retry returns the original outcome.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
@@ -199,16 +201,17 @@ class QueuesMixin(InstructionsMixin):
         timeout_s: float | None = None,
     ) -> Outcome:
         """Change a queued payment's priority, and place it last among payments with that priority.
-        Nothing changes if the payment already has that priority.
+
+        Nothing changes if the payment already has the requested priority.
 
         Args:
-            payment: The queued payment, as in `cancel_queued`.
+            payment: The queued payment, in any form that `cancel_queued` accepts.
             priority: "normal", "high" or "urgent".
             id: The idempotency key of the change. Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            The outcome of the change, as in `cancel_queued`.
+            The outcome of the transaction that changes the queue (see `cancel_queued`).
 
         Raises:
             NotSent: The priority is invalid, or the payment was not sent with `queue_payment`.
@@ -230,12 +233,12 @@ class QueuesMixin(InstructionsMixin):
         """Move a queued payment ahead of the other payments with the same priority.
 
         Args:
-            payment: The queued payment, as in `cancel_queued`.
+            payment: The queued payment, in any form that `cancel_queued` accepts.
             id: The idempotency key of the change. Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            The outcome of the change, as in `cancel_queued`.
+            The outcome of the transaction that changes the queue (see `cancel_queued`).
 
         Raises:
             NotSent: The payment was not sent with `queue_payment`.
@@ -254,12 +257,12 @@ class QueuesMixin(InstructionsMixin):
         """Move a queued payment behind the other payments with the same priority.
 
         Args:
-            payment: The queued payment, as in `cancel_queued`.
+            payment: The queued payment, in any form that `cancel_queued` accepts.
             id: The idempotency key of the change. Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
-            The outcome of the change, as in `cancel_queued`.
+            The outcome of the transaction that changes the queue (see `cancel_queued`).
 
         Raises:
             NotSent: The payment was not sent with `queue_payment`.

@@ -29,10 +29,11 @@ class ReservedFundsMixin(SubmissionMixin):
     """The `Wallet` methods that list and recall the payments that reserve an account's funds."""
 
     async def reserved_payments(self, holder: AccountId | str) -> list[Interim]:
-        """List the holds, authorizations and sides of deals that reserve an account's funds.
+        """List the held payments, authorizations and deal commitments that reserve an account's
+        funds.
 
-        The list comes from the books service. Each entry is verified against its receipt. The token
-        must belong to the account's bank or a supervisor.
+        The list comes from the books service. Each entry is verified against its receipt. The
+        access token must belong to the account's bank or a supervisor.
 
         Args:
             holder: The paying account.
@@ -42,8 +43,8 @@ class ReservedFundsMixin(SubmissionMixin):
 
         Raises:
             NotSent: `holder` is malformed.
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or may not read this account.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or lacks permission to read this account.
             Untrusted: A response failed verification.
             Unreachable: The books service or the nodes did not respond.
         """
@@ -81,12 +82,13 @@ class ReservedFundsMixin(SubmissionMixin):
     ) -> Outcome:
         """Deny a pending payment as the freeze authority, so that its funds can be seized.
 
-        A freeze order must already stop the payer's debits, or block more than the payer's
-        available balance in that asset. The funds return to the payer at the end of the block.
+        A freeze order must already block either all of the payer's debits, or an amount greater
+        than the payer's available balance in the payment's asset. The funds return to the payer at
+        the end of the block.
 
         Args:
             payment: An entry of `reserved_payments`, or a pending outcome from `fetch_outcome`.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:

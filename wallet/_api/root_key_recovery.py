@@ -51,16 +51,16 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         Args:
             bank: The bank's name or id.
             keys: The public keys that the bank has generated.
-            threshold: How many of the keys must sign.
-            id: The idempotency key, as in `pay`. Random by default.
+            threshold: The number of root keys that must sign each transaction.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: An argument is invalid, or the wallet's account is not the governor. Nothing
-                was sent.
+            NotSent: An argument is invalid, or the wallet's account is not the network's governor.
+                Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -80,15 +80,15 @@ class RootKeyRecoveryMixin(BankChangesMixin):
 
         Args:
             bank: The bank's name or id.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: The bank is unknown, or the wallet's account is not the governor. Nothing was
-                sent.
+            NotSent: The bank is unknown, or the wallet's account is not the network's governor.
+                Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -102,14 +102,16 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Object to the recovery of your bank's root keys. The bank's root account must sign.
+        """Object to the recovery of your bank's root keys.
 
-        The objection applies to the open proposal and to all later ones. A suspended bank can
-        object too.
+        The wallet must use the bank's root account.
+
+        The objection applies to the current recovery proposal and to all future proposals. A bank
+        can object even while it is suspended.
 
         Args:
-            withdraw: Withdraw the objection instead.
-            id: The idempotency key, as in `pay`. Random by default.
+            withdraw: Whether to withdraw an earlier objection.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
@@ -131,16 +133,19 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Appoint the account that can override your bank's objection while the bank is suspended.
+        """Appoint your bank's recovery endorser.
+
+        While the bank is suspended, this account can override the bank's objection to a root key
+        recovery.
 
         Without an endorser, an attacker who steals the root keys can block a recovery permanently.
-        The wallet must use the bank's root account. The first appointment takes effect immediately.
-        Later changes take effect after 7 days.
+        The wallet must use the bank's root account. A bank's first appointment of an endorser takes
+        effect immediately. A later change of endorser takes effect after 7 days.
 
         Args:
             endorser: An account at any bank except yours and the governor's, or None to remove the
                 endorser.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
@@ -170,10 +175,11 @@ class RootKeyRecoveryMixin(BankChangesMixin):
 
         Args:
             bank: The bank's name or id.
-            keys: The new root keys. Get them from the bank's officers, not from the governor. The
-                ledger rejects the endorsement unless they match the proposed keys.
-            threshold: How many of the keys must sign.
-            id: The idempotency key, as in `pay`. Random by default.
+            keys: The new root keys. Obtain the new keys from the bank's officers, not from the
+                network's governor. The ledger rejects the endorsement unless `keys` matches the
+                keys in the recovery proposal.
+            threshold: The number of root keys that must sign each transaction.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
@@ -202,15 +208,15 @@ class RootKeyRecoveryMixin(BankChangesMixin):
 
         Args:
             bank: The bank's name or id.
-            id: The idempotency key, as in `pay`. Random by default.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
             timeout_s: The maximum time to wait, in seconds.
 
         Returns:
             `Settled`, `Rejected` or `Expired`.
 
         Raises:
-            NotSent: No proposal is open, or the wallet's account is not the governor. Nothing was
-                sent.
+            NotSent: No recovery proposal is open, or the wallet's account is not the network's
+                governor. Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
         """
@@ -239,11 +245,12 @@ class RootKeyRecoveryMixin(BankChangesMixin):
             bank: The bank's name or id.
 
         Returns:
-            The roles and reviewers. The result is falsy if the bank has neither.
+            The roles and reviewers. The result is falsy if the bank has no role holders and no
+            reviewers.
 
         Raises:
             NotSent: The bank is unknown, or the network's protocol level is too low.
-            Denied: The token does not belong to the bank or to a supervisor.
+            Denied: The access token does not belong to the bank or to a supervisor.
             Unreachable: No node responded.
         """
         bank_id = self._resolve_bank(bank, await self._fetch_bank_entries())
@@ -260,25 +267,27 @@ class RootKeyRecoveryMixin(BankChangesMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome | None:
-        """Vacate all of a bank's roles and remove its reviewers. The bank's root keys must sign.
+        """Revoke all of a bank's role assignments and remove its reviewers.
+
+        The bank's root keys must sign the revocation.
 
         The call sends one transaction for the roles and one for the reviewers, and works even if
         the bank is suspended. The dual approval thresholds remain in effect. A repeated call
-        revokes only the remaining grants.
+        revokes only the roles and reviewers that remain.
 
         Args:
             bank: The bank's name or id.
-            id: The idempotency key, as in `pay`. The id of the transaction that removes the
-                reviewers is derived from this key.
+            id: The idempotency key (see `Wallet.pay`). The id of the transaction that removes the
+                reviewers is derived from `id`.
             timeout_s: The maximum time to wait for each transaction, in seconds.
 
         Returns:
-            The last transaction's outcome, which is `Settled` only if everything was revoked, or
-            None if there was nothing to revoke.
+            The last transaction's outcome, which is `Settled` only if everything was revoked. The
+            result is None if there was nothing to revoke.
 
         Raises:
             NotSent: The bank is unknown, or the network's protocol level is too low.
-            Denied: The token does not belong to the bank.
+            Denied: The access token does not belong to the bank.
             NotAccepted: The validators refused to include a transaction in a block.
             OutcomeUnknown: A transaction may still settle. Call the method again.
         """

@@ -41,15 +41,15 @@ class SigningLimitsMixin(QueriesMixin):
     ) -> SetSigningLimits:
         """Build the transaction that replaces the signing limits of the wallet's account.
 
-        The account must have a threshold of 2 or more, and that many keys must sign the result
-        (see `wallet.core.approvals`). A single key can then sign payments, splits, authorizations,
-        deals and redemptions within the limits.
+        The account must have a signature threshold of 2 or more, and that many keys must sign the
+        returned transaction (see `wallet.core.approvals`). Within the signing limits, a single key
+        can sign payments, splits, authorizations, deals and redemptions.
 
         Args:
-            limits: The amounts per payment and per 24 hours by asset code, such as
-                `{"USD": ("1000", "5000")}`. Payments in unlisted assets need the full signature
-                threshold.
-            id: The idempotency key, as in `pay`. Random by default.
+            limits: The per-payment limit and the 24-hour limit for each asset code, such as
+                `{"USD": ("1000", "5000")}`. A payment in an asset that is not in `limits` needs the
+                account's full number of signatures.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
 
         Returns:
             The unsigned transaction.
@@ -84,7 +84,7 @@ class SigningLimitsMixin(QueriesMixin):
     async def signing_limits(
         self, account: AccountId | str | None = None
     ) -> tuple[SigningAllowance, ...]:
-        """Return the proven limits on what a multi-signature account can pay with one signature.
+        """Return the verified limits on what a multi-signature account can pay with one signature.
 
         Args:
             account: The account to query. Defaults to the wallet's account.
@@ -94,8 +94,8 @@ class SigningLimitsMixin(QueriesMixin):
 
         Raises:
             NotSent: `account` is malformed.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         account_id = self.account if account is None else parse_account_id(account)
@@ -107,20 +107,21 @@ class SigningLimitsMixin(QueriesMixin):
     async def signatures_required(self, transaction: Transaction) -> int:
         """Return the number of signatures that a transaction needs if it is sent now.
 
-        Other payments can exhaust the 24-hour limit before you send the transaction. Sending it
-        with one signature then raises `SecondSignatureRequired` without consuming the id.
+        Other payments can exhaust the 24-hour signing limit before you send the transaction. If the
+        limit is exhausted, sending with one signature raises `SecondSignatureRequired`, and the
+        transaction's id remains unused.
 
         Args:
             transaction: The transaction. Its signatures are ignored.
 
         Returns:
-            1 for a debit within the account's signing limits or, from protocol level 8, for the
-            cancellation of a held or queued payment. Otherwise the account's threshold.
+            The account's signature threshold, or 1 for a debit within the account's signing limits.
+            From protocol level 8, cancelling a held or queued payment also needs only 1 signature.
 
         Raises:
             NotFound: The sending account does not exist.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         account_id = AccountId(transaction.account)

@@ -48,8 +48,9 @@ class SubmissionMixin(SigningLimitsMixin):
     """The `Wallet` methods for signing and submitting transactions."""
 
     def sign(self, transaction: Transaction) -> Signed:
-        """Sign a transaction with the wallet's key. To collect several signatures, use
-        `wallet.core.approvals`.
+        """Sign a transaction with the wallet's key.
+
+        If the transaction needs several signatures, collect them with `wallet.core.approvals`.
 
         Args:
             transaction: The unsigned transaction.
@@ -60,7 +61,7 @@ class SubmissionMixin(SigningLimitsMixin):
         Raises:
             BadFile: The wallet has no signer.
             NotSent: The transaction or the signature is invalid.
-            SignerUnavailable: The token or key service did not sign.
+            SignerUnavailable: The hardware token or key service did not return a signature.
         """
         if self.signer is None:
             raise BadFile(
@@ -78,7 +79,7 @@ class SubmissionMixin(SigningLimitsMixin):
 
         Args:
             signed: The signed transaction.
-            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            wait: The transaction status to wait for: "received", "accepted", "ordered" or "final".
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
 
@@ -89,7 +90,7 @@ class SubmissionMixin(SigningLimitsMixin):
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
@@ -164,7 +165,7 @@ class SubmissionMixin(SigningLimitsMixin):
             signed: The signed transaction.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
-            wait: The state to wait for, as in `send`.
+            wait: The transaction status to wait for, as in `send`.
 
         Returns:
             The transaction's outcome, or the earlier payment's outcome.
@@ -176,7 +177,7 @@ class SubmissionMixin(SigningLimitsMixin):
                 unavailable. Do not pay again.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
@@ -200,15 +201,15 @@ class SubmissionMixin(SigningLimitsMixin):
         """Sign and submit a transaction without first checking whether its id (the idempotency key)
         was used before.
 
-        Use this only if the id is unused, or was used so recently that the ledger still rejects
-        duplicates (two days by default). Reusing an id that the ledger has forgotten could make the
-        same payment twice.
+        Use this method only if the id is unused, or was used so recently that the ledger still
+        rejects duplicates (two days by default). Reusing an id that the ledger has forgotten could
+        make the same payment twice.
 
         Args:
             transaction: The unsigned transaction.
             timeout_s: The maximum time to wait, in seconds. By default the call waits until the
                 transaction is final or has provably expired.
-            wait: The state to wait for: "received", "accepted", "ordered" or "final".
+            wait: The transaction status to wait for: "received", "accepted", "ordered" or "final".
 
         Returns:
             The transaction's outcome or, if an identical concurrent payment was included in a block
@@ -218,7 +219,7 @@ class SubmissionMixin(SigningLimitsMixin):
             NotSent: An argument is invalid. Nothing was sent.
             NotAccepted: The validators refused to include the transaction in a block.
             OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
-            Denied: The token is invalid or does not permit the transaction.
+            Denied: The access token is invalid or does not permit the transaction.
             Unreachable: No node could be reached. Nothing was sent.
         """
         self._check_open()
@@ -328,15 +329,15 @@ class SubmissionMixin(SigningLimitsMixin):
 
         Returns:
             The outcome of the transaction that first used the id, if that transaction was an
-            earlier attempt at the same payment. If the id was used for something else, the call
-            returns the `Rejected` outcome of the transaction in `reference`.
+            earlier attempt at the same payment. If the id was used for a different operation, the
+            call returns the `Rejected` outcome of the transaction in `reference`.
 
         Raises:
             NotFound: No node has a receipt for the signed transaction that `reference` identifies.
             OutcomeUnknown: The transaction that used the id is held for manual review or cannot be
                 retrieved.
-            Denied: The token is invalid or may not read this data.
-            Untrusted: No node returned a valid proof.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
             Unreachable: No node responded.
         """
         rejection = await self.reader.outcome_of_bytes(reference)

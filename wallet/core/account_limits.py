@@ -76,10 +76,12 @@ class RuleUsage:
         threshold: The limit.
         action: "report", "hold" or "reject".
         visible: Whether the rule may be shown to the customer. Never disclose a hidden rule.
-        used: The total or balance so far. None for an attested value, such as a fraud score.
+        used: The total or balance so far. `used` is None if the rule checks an attested value, such
+            as a fraud score.
         headroom: The amount remaining before the rule's action is triggered.
-        counted_since_ms: When counting began; earlier payments are not included. None if the row
-            has no counter, and for a token that is bound to accounts.
+        counted_since_ms: When counting began; earlier payments are not included. The value is None
+            if the rule keeps no running total, or if the access token is restricted to certain
+            accounts.
     """
 
     asset: str
@@ -145,7 +147,7 @@ class AssetLimit:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """An account's sending limits as of one certified block.
+    """An account's sending limits as of a specific finalized block.
 
     Attributes:
         account: The account id.

@@ -33,8 +33,8 @@ to ten keys.
 class Signer(Protocol):
     """An object that signs transactions with one key.
 
-    It receives the transaction as well as the digest, so that a hardware device can display the
-    fields before signing.
+    A signer receives the transaction as well as the digest, so that a hardware device can display
+    the fields before signing.
     """
 
     @property

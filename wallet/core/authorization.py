@@ -27,8 +27,8 @@ AUTHORIZATION_TEXT: Final = TextTokenCodec(
 class Authorization:
     """An open authorization, read from its verified receipt. The payee has not been paid yet.
 
-    Pass it to `Wallet.capture` or `Wallet.void`. Both also accept `str(authorization)`, a short
-    text that you can store with your order.
+    Pass an `Authorization` to `Wallet.capture` or `Wallet.void`. `capture` and `void` also accept
+    `str(authorization)`, a short string that you can store with your order.
 
     Attributes:
         payer: The account whose funds are reserved.
@@ -37,7 +37,7 @@ class Authorization:
         amount: The reserved amount, which is the most that can be captured.
         asset: The asset code.
         expires_ms: The capture deadline, in Unix milliseconds.
-        request: The commitment of the associated payment request, or empty if there is none.
+        request: The hash that identifies the associated payment request, or empty if there is none.
         outcome: The verified interim outcome.
     """
 

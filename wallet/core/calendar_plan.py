@@ -63,8 +63,8 @@ def business_days(
 ) -> tuple[BusinessDay, ...]:
     """Generate the business days of a period, for `Wallet.plan_calendar`.
 
-    If a daylight saving change skips a local time, the time moves forward by the length of the gap.
-    If a local time occurs twice, the first occurrence is used.
+    If a daylight saving change skips a local time, that time is moved forward by the length of the
+    skipped interval. If a local time occurs twice, the first occurrence is used.
 
     Args:
         hours: The time zone, opening hours and weekend.

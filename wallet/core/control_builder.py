@@ -194,11 +194,13 @@ def build_seize_transaction(
 def customer_pseudonym(key: bytes, customer_number: str) -> bytes:
     """Derive a customer's 32-byte pseudonym from the bank's secret key and customer number.
 
-    Letter case, character width and white space are ignored, because an account can never move to
-    another customer. Leading zeros and punctuation are significant.
+    Letter case, character width and white space in the customer number are ignored. Normalizing the
+    number matters because an account that is linked to the wrong pseudonym can never be relinked.
+    Leading zeros and punctuation in the customer number are significant.
 
     Args:
-        key: The bank's 32-byte secret key. `tallystick controls new-key` writes one in hex.
+        key: The bank's 32-byte secret key. `tallystick controls new-key` generates a key and writes
+            it in hex.
         customer_number: The bank's own identifier for the customer.
 
     Returns:

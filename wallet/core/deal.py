@@ -74,11 +74,12 @@ _TEXT: Final = TextTokenCodec(Codec(_EncodedDeal, bytes_max=2_304), "TALLYSTICK-
 class Deal:
     """The terms of an exchange between two paying accounts. The legs settle atomically.
 
-    `str(deal)` returns the text to send to the counterparty, and `Deal.read` parses it. The text is
-    unsigned and not binding: each side checks the terms and then calls `Wallet.commit`.
+    `str(deal)` returns the text to send to the counterparty, and `Deal.read` parses it. A deal's
+    text is unsigned and not binding: each side checks the terms and then calls `Wallet.commit`.
 
     Attributes:
-        name: The deal's reference. It is the idempotency key for deals between the two payers.
+        name: The deal's reference. The name serves as the idempotency key for deals between the two
+            payers.
         legs: The legs, sorted by payer, payee and asset.
         settle_by_ms: The deadline, in Unix milliseconds.
     """
@@ -94,12 +95,13 @@ class Deal:
         """Validate the terms of a deal. Nothing is sent.
 
         Args:
-            name: A reference that both sides use, such as a trade id. The ledger stores only its
-                hash, as it does for a payment id.
+            name: A reference that both sides use, such as a trade id. The ledger stores only the
+                hash of the name, as it does for a payment id.
             legs: 2 to 16 tuples of (payer, payee, amount, asset), in any order. Exactly two
                 accounts must be payers. Other accounts can be payees, for example to collect a fee.
-            settle_by: The time by which both sides must have committed. It can be up to 30 days
-                after the first commitment. A naive `datetime` is in the local time zone.
+            settle_by: The time by which both sides must have committed. The deadline can be up to
+                30 days after the first side commits. A naive `datetime` is interpreted in the local
+                time zone.
 
         Raises:
             NotSent: The terms are invalid.

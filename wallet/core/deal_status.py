@@ -44,8 +44,8 @@ class PendingDeal:
     """A deal to which one side has committed, read from that side's verified receipt.
 
     Attributes:
-        deal: The committed terms. The ledger has only the hash of the name, so `deal.name` is that
-            hash in hex. `Wallet.commit` accepts these terms as they are.
+        deal: The committed terms. The ledger stores only the hash of the deal's name, so
+            `deal.name` is that hash in hex. You can pass `deal` to `Wallet.commit` unchanged.
         committed: The account that has committed.
         awaiting: The account that has yet to commit.
         outcome: The verified interim outcome of the committed side.
@@ -61,7 +61,7 @@ class PendingDeal:
 
 @dataclass(frozen=True, slots=True)
 class DealStatus:
-    """The state of a deal. It is true in a boolean context only if the deal has settled.
+    """The state of a deal. A `DealStatus` is truthy only if the deal has settled.
 
     Attributes:
         state: The state.

@@ -285,8 +285,9 @@ class Settled(Proven, _NotInterim):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Rejected(Proven, _NotSettled, _NotInterim):
-    """Final outcome: the transaction is in a block, but the ledger rejected it. No money moved, and
-    the id cannot be reused.
+    """Final outcome: the transaction is in a block, but the ledger rejected it.
+
+    No money moved, and the transaction's id cannot be reused.
 
     Attributes:
         reference: The transaction's identifiers.
@@ -343,8 +344,8 @@ class Expired(Proven, _NotSettled, _NotInterim):
         receipt: The verified receipt, or None if the deadline passed before the transaction was
             included in a block.
         evidence: Reports from f+1 nodes, at least one of which is honest, that the transaction is
-            not in any block. These reports are the only evidence of expiry until the non-inclusion
-            proof (`absence`) is available.
+            not in any block. The nodes' reports are the only evidence of expiry until the
+            non-inclusion proof (`absence`) is available.
         findings: The results of the AML rules.
         request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
     """
@@ -391,7 +392,7 @@ class Received(_NotSettled, _NotInterim):
 
     Attributes:
         reference: The transaction's identifiers.
-        node: Name of that node.
+        node: The name of the node that stored the transaction.
         request_id: Id of the call that returned this outcome, as it appears in the nodes' logs.
     """
 

@@ -20,7 +20,9 @@ from tallystick.wallet.core.tx_builder import Terms
 
 @dataclass(frozen=True, slots=True)
 class QueuedPayment:
-    """One payment in a bank's queue. It reserves no funds, and the payee has not been paid.
+    """One payment in a bank's queue.
+
+    A queued payment reserves no funds, and the payee has not been paid.
 
     Attributes:
         payer: The paying settlement account.
@@ -29,9 +31,10 @@ class QueuedPayment:
         amount: The amount.
         asset: The asset code.
         priority: The current priority, which can differ from the one that was signed.
-        from_ms: When the payment was queued, or its earliest settlement time if that is later. The
-            value is meaningless while the payment is paused.
-        latest_ms: When the payment expires. Like `from_ms`, this is in Unix milliseconds.
+        from_ms: When the payment was queued, or its earliest settlement time if that is later.
+            Ignore `from_ms` while the payment is paused.
+        latest_ms: When the payment expires. Both `from_ms` and `latest_ms` are in Unix
+            milliseconds.
     """
 
     payer: AccountId
@@ -53,7 +56,7 @@ class QueuedPayment:
 
 @dataclass(frozen=True, slots=True)
 class PaymentQueue:
-    """A bank's complete queue in one asset, as of one certified block.
+    """All of a bank's queued payments in one asset, as of a specific finalized block.
 
     Attributes:
         bank: The bank's participant id.
@@ -76,13 +79,13 @@ class PaymentQueue:
 
 @dataclass(frozen=True, slots=True)
 class Calendar:
-    """An asset's business days, as of one certified block.
+    """An asset's business days, as of a specific finalized block.
 
     Attributes:
         asset: The asset code.
         height: The height of the block.
         time_ms: The time of the block, in Unix milliseconds.
-        record: The ledger's record. It has no days if the asset has never had a calendar.
+        record: The ledger's record. The calendar is empty if the asset has never had a calendar.
         proof: The verified state record, or the proof that there is none.
     """
 

@@ -125,7 +125,7 @@ class RequestVerdict(StrEnum):
 
 
 class Share(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """One payee's part of a split.
+    """One payee's share of a split payment.
 
     Attributes:
         account: The payee.
@@ -173,7 +173,7 @@ class PaymentRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields
     @staticmethod
     @raises_sdk_errors
     def read(text: str) -> "PaymentRequest":
-        """Parse a payment request. The payee credential is not verified.
+        """Parse a payment request. Parsing does not verify the payee credential.
 
         Args:
             text: The request's text, or a link that contains it.

@@ -50,7 +50,7 @@ class ApprovalStep(Struct, frozen=True):
     Attributes:
         action: "prepared", "approved", "declined", or "outdated" if the account's keys had changed.
         user: The subject of the user's token.
-        time_ms: When it happened, in milliseconds since the Unix epoch.
+        time_ms: When the action was taken, in milliseconds since the Unix epoch.
         key: The public key that signed, in hex.
         reason: Why the approval was declined.
     """
@@ -68,22 +68,24 @@ class ListedApproval:
 
     Attributes:
         id: The transaction's digest, in hex.
-        state: As reported by the books service, without proof: "waiting" for signatures,
-            "approved" with no known outcome, "pending", "settled", "rejected", "expired",
-            "declined", "outdated" after a change of keys, or "superseded" by another transaction
-            with the same id. A gateway payment is "closing" until its decline or expiry is final.
-        transaction: The transaction. Its signatures are included only after all have been
-            collected.
+        state: The approval's state, as reported by the books service, without proof: "waiting" for
+            signatures, "approved" with no known outcome, "pending", "settled", "rejected",
+            "expired", "declined", "outdated" after a change of keys, or "superseded" by another
+            transaction with the same id. A payment from the ISO 20022 gateway is in the state
+            "closing" until its decline or expiry is final.
+        transaction: The transaction. The transaction includes its signatures only after all of them
+            have been collected.
         threshold: The number of signatures required.
         missing: The number of signatures still required.
         history: The actions taken on this approval, oldest first.
         payee_credential: For a payment request, the credential to submit with the transaction.
         reference_text: The text whose hash is the transaction's id, if it is known.
-        message: The ISO 20022 message to which a gateway payment's transaction commits.
+        message: For a payment from the ISO 20022 gateway, the message that the transaction
+            references by hash.
         batch: The id of the batch that groups the payments from the same file.
         batch_size: In a grouped list, the number of approvals that this entry represents.
-        file_name: The name of the file that the payment came from, if any. A file is approved as
-            one batch.
+        file_name: The name of the file that the payment came from, if any. The payments in a file
+            are approved together, as one batch.
     """
 
     id: str

@@ -113,7 +113,10 @@ def to_payer_activity(response: ActivityResponse) -> PayerActivity:
 
 @dataclass(frozen=True, slots=True)
 class WaitingPayment:
-    """A payment that is held for manual review. Pass it to `Wallet.release`, `deny` or `cancel`."""
+    """A payment that is held for manual review.
+
+    Pass a `WaitingPayment` to `Wallet.release`, `deny` or `cancel`.
+    """
 
     outcome: Interim
     """The verified interim outcome. Its `payment` gives the payer, payee and amount. For the

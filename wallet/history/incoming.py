@@ -36,8 +36,9 @@ def stream_path(account: AccountId) -> str:
 
 
 class Incoming:
-    """An endless asynchronous iterator over incoming payments. Close it with `async with` or
-    `aclose`.
+    """An infinite asynchronous iterator over incoming payments.
+
+    Close the iterator by calling `aclose`, or use it in an `async with` block.
     """
 
     def __init__(

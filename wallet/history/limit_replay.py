@@ -57,14 +57,15 @@ class ReplayOmission(Struct, frozen=True):
 
 
 class LimitReplay(Struct, frozen=True):
-    """The unverified result of a replay on the payments that the token may read.
+    """The unverified result of replaying proposed AML limits against the past payments that the
+    caller is permitted to read.
 
     Attributes:
         payments: The number of payments that were replayed.
-        is_partial: Whether the service stopped before it had covered the whole period.
+        is_partial: Whether the books service stopped before it had covered the whole period.
         not_replayed: The payments that have no recorded score, screening or monitoring result.
-        totals: The number and sum of the payments, by result.
-        differences: The first payments with a different result.
+        totals: The number and sum of the payments, grouped by AML decision.
+        differences: The first payments that the proposed limits would have treated differently.
     """
 
     payments: int

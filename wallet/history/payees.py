@@ -106,7 +106,7 @@ class _RemoveResponse(Struct, frozen=True):
 
 
 class Payees:
-    """The payee directory of the token's bank, available as `wallet.books.payees`."""
+    """The payee directory of the caller's bank, available as `wallet.books.payees`."""
 
     def __init__(self, books: Endpoints) -> None:
         self._books = books
@@ -121,8 +121,8 @@ class Payees:
             The entries, newest first.
 
         Raises:
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or does not permit this request.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
         payees: list[KnownPayee] = []
@@ -144,8 +144,8 @@ class Payees:
             The matches for each search term.
 
         Raises:
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or does not permit this request.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
         matches: dict[str, Meant] = {}
@@ -179,8 +179,8 @@ class Payees:
             The numbers of added, already known and replaced payees, and any validation errors.
 
         Raises:
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or does not permit this request.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
         body = {"payees": list(payees), "replace": replace, "check": check}
@@ -195,8 +195,8 @@ class Payees:
             id_: The entry's `KnownPayee.id`.
 
         Raises:
-            BadFile: `network.json` lists no books service.
-            Denied: The token is invalid or does not permit this request.
+            BadFile: No books service (indexer) is configured in `network.json`.
+            Denied: The access token is invalid or does not permit this request.
             Unreachable: The books service did not respond.
         """
         await self._request("DELETE", f"/v1/payees/{id_}", None, _RemoveResponse)

@@ -29,20 +29,23 @@ _QUERY: Final = "events=authorization,deal&receipts=true"
 
 @dataclass(frozen=True, slots=True)
 class PendingEvent:
-    """The beginning or the end of an authorization or a deal, read from its verified receipt.
+    """An event that marks the start or end of an authorization or deal, from a verified receipt.
 
-    An event is not a payment. Use `Wallet.incoming` to see the funds from a capture or a deal.
+    A `PendingEvent` does not represent a received payment. Use `Wallet.incoming` to see the funds
+    from a capture or a deal.
 
     Attributes:
         type: `authorization.created`, `.captured`, `.voided` or `.expired`; or `deal.proposed`,
             `.settled`, `.cancelled` or `.expired`.
-        cursor: The event's position. Pass it as `after` to resume with the next event.
+        cursor: The event's position. Pass the cursor as `after` to resume with the next event.
         time_ms: The timestamp of the event's block.
         payer: The account that signed the authorization, or that committed to the deal first.
-        request: The commitment of the payment request, or the hash of the deal's name, or empty.
+        request: The hash that identifies the payment request, or the hash of the deal's name. Empty
+            if the event has no payment request or deal.
         until_ms: The deadline for the capture or for the counterparty's commitment.
-        outcome: The verified outcome, with the `legs`. Its `reference` is the same in all events of
-            one authorization or deal. `Wallet.capture` and `Wallet.void` accept it.
+        outcome: The verified outcome, including the payment's `legs`. The outcome's `reference` is
+            the same in all events of one authorization or deal. `Wallet.capture` and `Wallet.void`
+            accept it.
     """
 
     type: PendingEventType

@@ -42,7 +42,7 @@ _PROBE_DIGEST: Final = TxDigest(sha256(b"tallystick signer probe").digest())
 
 
 class ExternalSigner:
-    """A signer whose private key is in a token or a key service. `open_signer` creates it.
+    """A signer whose private key is in a hardware token or a key service. `open_signer` creates it.
 
     Attributes:
         key: The compressed public key, 33 bytes.
@@ -54,8 +54,9 @@ class ExternalSigner:
 
         Args:
             public_key: The secp256k1 public key, as a point or as DER (SubjectPublicKeyInfo).
-            sign_digest: Signs a 32-byte digest without hashing it again. It returns DER, or `r`
-                followed by `s`, and raises `OSError` if the key service is unavailable.
+            sign_digest: Signs a 32-byte digest without hashing it again. The function returns the
+                signature as DER or as `r` followed by `s`, and raises `OSError` if the key service
+                is unavailable.
             name: The key's name in error messages.
 
         Raises:
@@ -74,7 +75,7 @@ class ExternalSigner:
         return keystore.public_key_to_address(self.key)
 
     def sign(self, digest: TxDigest, transaction: Transaction | None = None) -> bytes:
-        """Sign a digest, and block until the token or key service responds.
+        """Sign a digest, and block until the hardware token or key service responds.
 
         Args:
             digest: The 32-byte EIP-712 digest.
@@ -142,7 +143,7 @@ def open_signer(
 
     Raises:
         BadKeystore: The keystore is unreadable or invalid, or the password is wrong or missing.
-        SignerUnavailable: The token or the command cannot provide the key.
+        SignerUnavailable: The PKCS#11 token or the signing command cannot provide the key.
     """
     source = parse_key_source(source)
     ask_password = (lambda: password) if isinstance(password, str) else password

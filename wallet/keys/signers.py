@@ -21,8 +21,9 @@ __all__ = ["LocalSigner", "Signer"]
 
 
 class LocalSigner:
-    """A signer that holds a secp256k1 private key in memory. It cannot be pickled or copied, and
-    its repr shows only the public key.
+    """A signer that holds a secp256k1 private key in memory.
+
+    A `LocalSigner` cannot be pickled or copied, and its repr shows only the public key.
 
     Attributes:
         key: The compressed public key, 33 bytes.
@@ -100,7 +101,7 @@ class LocalSigner:
         """Encrypt the key as a version 3 Ethereum keystore.
 
         Args:
-            password: The password to encrypt it with.
+            password: The password with which to encrypt the key.
             fast: Use a cheap key derivation, which makes passwords easy to guess. For tests only.
 
         Returns:
@@ -112,7 +113,7 @@ class LocalSigner:
         return keystore.encrypt(self._secret.secret, password, fast)
 
     def reveal(self) -> bytes:
-        """Export the private key. Call this only at the user's explicit request.
+        """Export the private key. Export a key only at the user's explicit request.
 
         Returns:
             The 32-byte private key.

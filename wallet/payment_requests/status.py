@@ -77,11 +77,12 @@ class RequestPayment:
 
 @dataclass(frozen=True, slots=True)
 class RequestStatus:
-    """The state and totals of a payment request. It is true in a boolean context only if `state` is
-    `PAID`.
+    """The state and totals of a payment request.
+
+    A `RequestStatus` is truthy only if `state` is `PAID`.
 
     The amounts are in the request's asset, and count only the payments that satisfy the request.
-    For a split, they count only this account's share.
+    For a split payment, the amounts include only this account's share.
     """
 
     state: RequestState

@@ -28,12 +28,14 @@ _DECIMALS: Final = {"count": 0, "basis_points": 2}
 
 @dataclass(frozen=True, slots=True)
 class AccountControls:
-    """An account's proven controls as of one block. Never show them to the customer.
+    """An account's verified compliance controls as of a specific block.
+
+    Never show an account's compliance controls to the customer.
 
     Attributes:
         account: The account id.
         height: The height of the block.
-        own: The account's restrictions, limit sets and findings on incoming payments.
+        own: The account's restrictions, AML limits, and AML results for incoming payments.
         customer: The linked customer's accounts and restrictions, or None if there is no link.
         proof: The verified proof.
     """

@@ -82,8 +82,9 @@ class Holdings(dict[str, T]):
 
 @dataclass(frozen=True, slots=True)
 class Balance:
-    """An account's proven balances and keys as of one certified block. The balances and keys do not
-    reflect anything that happened after `time_ms`.
+    """An account's verified balances and keys as of a specific finalized block.
+
+    The balances and keys do not reflect anything that happened after `time_ms`.
 
     Attributes:
         account: The account id.

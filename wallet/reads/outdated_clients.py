@@ -23,10 +23,11 @@ class OutdatedClient(msgspec.Struct, frozen=True):
     """A client that reported an older protocol level, or no level.
 
     Attributes:
-        subject: `token:` and its token's subject, or `key:` and its client certificate's name.
+        subject: The client's identity: `token:` followed by its token's subject, or `key:` followed
+            by its client certificate's name.
         participant: The id of the client's bank, or None if it does not belong to a bank.
         level: The level that the client reported, or None if it did not report one.
-        last_seen_ms: The time of its latest request, in Unix milliseconds.
+        last_seen_ms: The time of the client's latest request, in Unix milliseconds.
     """
 
     subject: str

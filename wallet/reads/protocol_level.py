@@ -76,8 +76,8 @@ class NetworkLevel:
         """Return how many validator failures the network would tolerate if it upgraded now.
 
         Args:
-            level: The protocol level to upgrade to. Validators that do not support this level would
-                halt after the upgrade.
+            level: The protocol level to upgrade to. Validators that do not support the new protocol
+                level would halt after the upgrade.
 
         Returns:
             The number of validators that support the level, minus the size of a quorum.

@@ -74,7 +74,8 @@ class AppToken:
             clock_s: A monotonic clock in seconds, for tests.
             proxy: An HTTP proxy, as `http://HOST:PORT`. Defaults to the environment variable
                 `TALLYSTICK_ISSUER_PROXY`.
-            internal_url: The URL at which this machine reaches the provider, if not `issuer`.
+            internal_url: The URL at which this machine reaches the identity provider, if it differs
+                from `issuer`.
         """
         import asyncio
 

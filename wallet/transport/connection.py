@@ -18,7 +18,10 @@ W = TypeVar("W", bound=Connectable)
 
 
 class Connecting(Generic[W]):
-    """A pending wallet connection. Await it or use it as an asynchronous context manager."""
+    """A pending wallet connection.
+
+    To get the wallet, await this object or use it as an asynchronous context manager.
+    """
 
     def __init__(self, make: Callable[[], W]) -> None:
         self._create_wallet = make

@@ -284,7 +284,8 @@ def _build_balancers(
 def load_genesis(path: Path | str) -> Genesis:
     """Load and validate a genesis file, and the `trust.json` in its folder if there is one.
 
-    After the 64th validator set change, proofs are verified with the changes in `trust.json`.
+    Once the validator set has changed 64 times, proofs are verified using the validator set history
+    in `trust.json`.
 
     Args:
         path: The path of `genesis.json`.

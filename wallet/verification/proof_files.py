@@ -87,10 +87,11 @@ def verify_receipt(
         amount: The expected amount, as text such as "12.50" or as a `Decimal`.
         asset: The expected asset code.
         reference: The expected payment id, as text or 32 bytes.
-        request: The payment request that the payment must pay, or its text.
+        request: The payment request that the payment is expected to fulfil, or the request's text.
 
     Returns:
-        The verdict. It is truthy only if the receipt is genuine, settled and as expected.
+        The verdict. The verdict is truthy only if the receipt is genuine, and the payment settled
+        and matches the expected values.
 
     Raises:
         NotSent: `request` is not the text of a payment request.

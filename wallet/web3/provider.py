@@ -77,7 +77,7 @@ class Provider(JSONBaseProvider):
             signer: An eth-account account, a private key or a `Signer`. Without a signer the
                 provider is read-only.
             token: A bearer token, or an `AppToken`.
-            account: The paying account, if the key controls several.
+            account: The paying account, if the signer's key controls several accounts.
 
         Raises:
             BadFile: The network file, genesis file or token is invalid.
@@ -162,8 +162,9 @@ class Provider(JSONBaseProvider):
 
 
 class AsyncProvider(AsyncJSONBaseProvider):
-    """A web3.py provider for `AsyncWeb3` that reads the ledger and sends payments. Use it in a
-    single event loop.
+    """A web3.py provider for `AsyncWeb3` that reads the ledger and sends payments.
+
+    Use each provider in only one event loop.
     """
 
     def __init__(
@@ -181,7 +182,7 @@ class AsyncProvider(AsyncJSONBaseProvider):
             signer: An eth-account account, a private key or a `Signer`. Without a signer the
                 provider is read-only.
             token: A bearer token, or an `AppToken`.
-            account: The paying account, if the key controls several.
+            account: The paying account, if the signer's key controls several accounts.
 
         Raises:
             BadFile: The network file, genesis file or token is invalid.
@@ -199,7 +200,7 @@ class AsyncProvider(AsyncJSONBaseProvider):
         """Fetch the assets that were added since genesis, and add them to `assets`.
 
         Raises:
-            ConnectionError: Neither the nodes nor the books service returned the list.
+            ConnectionError: Neither the nodes nor the books service returned the list of assets.
         """
         await self._session.refresh_assets(required=True)
 

@@ -74,7 +74,7 @@ _KEY_ACTIONS: Final = frozenset(
 class ChangeBank(PublicEnvelope, frozen=True, tag=26):
     """A transaction that admits a bank, changes its status, or helps to recover its root account.
 
-    A field that the action does not use must keep its default.
+    Fields that do not apply to the chosen `action` must keep their default values.
     """
 
     bank: BankId
@@ -113,7 +113,7 @@ class ChangeBank(PublicEnvelope, frozen=True, tag=26):
 
 
 class ChangeAsset(PublicEnvelope, frozen=True, tag=27):
-    """A transaction with which the governor sets an asset's issuer and supply cap."""
+    """A transaction with which the network's governor sets an asset's issuer and supply cap."""
 
     asset: AssetCode
     issuer: BankId

@@ -48,7 +48,7 @@ class Period(IntEnum):
 
 
 class LimitRow(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """One limit: a measure, its threshold, and the action to take when a payment exceeds it."""
+    """One AML rule: the quantity to measure, its threshold, and the action when it is exceeded."""
 
     measure: Annotated[int, Meta(ge=1, lt=50)]
     period: Annotated[int, Meta(ge=0, le=4)]
@@ -71,7 +71,7 @@ LimitRows = Annotated[tuple[LimitRow, ...], Meta(max_length=bounds.LIMIT_ROWS_MA
 
 
 class LimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """The rows that replace all of the sender's rows for one asset and one tier or account."""
+    """A full replacement for the sender's AML rules for one asset and one tier or account."""
 
     asset: AssetCode
     tier: Annotated[int, Meta(ge=0, le=3)]
@@ -88,9 +88,9 @@ class LimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
 
 
 class ChangePolicy(Envelope, frozen=True, tag=14):
-    """A transaction that atomically changes limit rows and anything that a `Change` covers.
+    """A transaction that atomically changes AML rules and anything that a `Change` can modify.
 
-    Limit rows apply from the next transaction.
+    The new AML rules (limit rows) take effect with the next transaction.
     """
 
     for_bank: bool
@@ -208,9 +208,10 @@ class Restrict(Envelope, frozen=True, tag=16):
 class Seize(Envelope, frozen=True, tag=17):
     """A transaction that moves restricted money out of an account without its owner's consent.
 
-    A seizure needs either two keys of the sending account or an endorsement by `cosigner`. Two keys
-    are sufficient only if the sender is a root account acting at its own bank, the governor, or the
-    freeze authority using keys that the governor has confirmed.
+    A seizure needs either two keys of the sending account or an endorsement by `cosigner`. Only the
+    network's governor, the freeze authority and a root account acting at its own bank can seize
+    funds without a cosigner. To act without a cosigner, the freeze authority must use keys that the
+    governor has confirmed.
     """
 
     holder: Bytes20

@@ -90,14 +90,15 @@ class Envelope(Struct, array_like=True, frozen=True, forbid_unknown_fields=True,
         return None
 
     def totals_by_asset(self) -> dict[str, int]:
-        """Return the most that the sender can be debited, in minor units, sorted by asset code."""
+        """Return the sender's maximum debit in each asset, in minor units, sorted by asset code."""
         return {}
 
     def find_field_error(self) -> str | None:
         """Return a message for the first inconsistency between the fields, or None.
 
-        An inconsistent transaction is refused before ordering, with BAD_FIELD. Curve points,
-        deadlines and anything that depends on state are checked elsewhere.
+        An inconsistent transaction is refused with BAD_FIELD before it reaches a block. This method
+        does not check elliptic curve points, deadlines or anything that depends on the ledger
+        state.
         """
         return None
 

@@ -45,7 +45,10 @@ class NewTier(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
 
 
 class NewAsset(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """An asset to add to the ledger. `asset_decimals` derives its decimal places from its code."""
+    """An asset to add to the ledger.
+
+    `asset_decimals` derives the asset's number of decimal places from the asset code.
+    """
 
     code: AssetCode
     issuer: Annotated[int, Meta(ge=0, lt=2**32)]
@@ -68,8 +71,8 @@ class NewRole(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, 
 class Change(Envelope, frozen=True, tag=8):
     """A transaction that atomically changes AML limits, account tiers, assets and roles.
 
-    The sender must hold the required roles. A `Change` that changes nothing serves as a heartbeat
-    from the network's governor.
+    The sender must hold the roles that the changes require. A `Change` that changes nothing serves
+    as a heartbeat from the network's governor.
     """
 
     limits: Annotated[tuple[NewLimit, ...], Meta(max_length=bounds.LIMITS_CHANGED_MAX)]

@@ -61,7 +61,10 @@ class ManageQueue(Envelope, frozen=True, tag=21):
 
 
 class BusinessDay(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, gc=False):
-    """One business day of an asset. The fields give the start of each phase, in block time."""
+    """One business day of an asset.
+
+    The fields give the start time of each phase of the day, as measured by block timestamps.
+    """
 
     date: BusinessDate
     open_ms: TimeMs
@@ -73,7 +76,7 @@ class BusinessDay(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
 class SetCalendar(PublicEnvelope, frozen=True, tag=22):
     """A transaction that replaces the business days of an asset that have not opened yet.
 
-    It is sent by the root account of the asset's issuer, or by the governor.
+    The sender must be the root account of the asset's issuer, or the network's governor.
     """
 
     asset: AssetCode
@@ -90,7 +93,7 @@ class SetCalendar(PublicEnvelope, frozen=True, tag=22):
 
 
 class ExtendDay(PublicEnvelope, frozen=True, tag=23):
-    """A transaction with which two operators postpone the cut-offs and the close of a day."""
+    """A transaction with which two operators postpone a day's cut-offs and closing time."""
 
     asset: AssetCode
     date: BusinessDate
