@@ -31,8 +31,8 @@ StatusName: TypeAlias = Annotated[
 
 
 class Party(Struct, frozen=True):
-    """An account with its bank's number and name. If the account does not exist, the number is null
-    and the name is empty.
+    """An account with its bank's number and name. If the account does not exist, the bank number is
+    null and the bank name is empty.
     """
 
     account: Hex

@@ -33,7 +33,10 @@ Json = dict[str, Any]
 _CONVENTIONS: Final = """\
 The caller's access token needs at least one of the scopes that a route lists. See [Reason
 codes](reason-codes.md) for the meaning of each error code. The server also describes these routes
-in OpenAPI 3.1 format at `GET /openapi.json`."""
+in OpenAPI 3.1 format at `GET /openapi.json`.
+
+Metrics identify each route by its route name. So does the `route_requests_per_s` setting of nodes
+and the books service."""
 _NODE: Final = """\
 This page lists every HTTP route of a node. See [Node API](node-api.md) for authentication, errors,
 limits and examples.
@@ -101,7 +104,7 @@ def _render_route(route: Route, operation: Json) -> Iterator[str]:
     yield wrap(escape(route.summary))
     details = [
         f"**Token scopes:** {_describe_scopes(route)}",
-        f"**Route name:** In metrics and rate limit settings, this route is named `{route.name}`.",
+        f"**Route name:** `{route.name}`",
     ]
     if route.request:
         details.append(f"**Request body:** {_model_link(route.request.__name__)}")
