@@ -7,9 +7,11 @@ limit row, like an authorization.
 """
 
 from collections.abc import Mapping, Sequence
+from enum import IntEnum
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct
+from msgspec.structs import replace
 
 from tallystick.contracts.aml.measures import decode_rule_number
 from tallystick.contracts.aml.measures.definition import Attempt
@@ -30,6 +32,16 @@ AWAITED_RESULT: Final = b"awaited-result/"
 """+ a payment's digest, which is all that an attestation names → `AwaitedResult`."""
 
 
+class LateHit(IntEnum):
+    """A sanctions hit that was reported while a payment was held for a missing result."""
+
+    NONE = 0
+    POSSIBLE = 1
+    """The bank's own possible match, which it clears by resuming the payment."""
+    DEFINITE = 2
+    """Only a reviewer can release the payment."""
+
+
 class HoldTerms(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """How a held payment was counted, and what can release it."""
 
@@ -39,6 +51,7 @@ class HoldTerms(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
     needs_reviewer: bool = True
     lacks_result: bool = False
     """Whether a limit row held it because an attestation was missing."""
+    late_hit: LateHit = LateHit.NONE
 
 
 class AwaitedResult(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -99,8 +112,7 @@ def count_hold(
     if terms == UNCOUNTED:
         return
     digest = working_set.used_ids[payment.account + payment.id]
-    key = _find_terms_key(working_set, payment.account, digest)
-    working_set.written_records[key] = HOLD_TERMS_RECORD.encode(terms)
+    _write_terms(working_set, payment.account, digest, terms)
     if terms.lacks_result:
         awaited = AwaitedResult(1, payment.account, payment.id)
         working_set.written_records[AWAITED_RESULT + digest] = AWAITED_RESULT_RECORD.encode(awaited)
@@ -110,6 +122,20 @@ def read_hold_terms(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> 
     """Return the terms of a held payment."""
     stored = working_set.record(_find_terms_key(working_set, payer_id, digest))
     return decode_record(HOLD_TERMS_RECORD, stored) or UNCOUNTED
+
+
+def record_late_hit(working_set: WorkingSet, payer_id: bytes, digest: bytes, hit: LateHit) -> None:
+    """Keep further results from releasing a hold that waits for one."""
+    terms = read_hold_terms(working_set, payer_id, digest)
+    if hit > terms.late_hit:
+        _write_terms(working_set, payer_id, digest, replace(terms, late_hit=hit))
+
+
+def clear_late_match(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> None:
+    """Forget a hold's late hit if it was only a possible match."""
+    terms = read_hold_terms(working_set, payer_id, digest)
+    if terms.late_hit is LateHit.POSSIBLE:
+        _write_terms(working_set, payer_id, digest, replace(terms, late_hit=LateHit.NONE))
 
 
 def pop_hold_terms(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> HoldTerms:
@@ -125,6 +151,11 @@ def pop_hold_terms(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> H
 def find_awaiting_payment(working_set: WorkingSet, digest: bytes) -> AwaitedResult | None:
     """Return the held payment with this digest if a late attestation can release it."""
     return decode_record(AWAITED_RESULT_RECORD, working_set.record(AWAITED_RESULT + digest))
+
+
+def _write_terms(working_set: WorkingSet, payer_id: bytes, digest: bytes, terms: HoldTerms) -> None:
+    key = _find_terms_key(working_set, payer_id, digest)
+    working_set.written_records[key] = HOLD_TERMS_RECORD.encode(terms)
 
 
 def _find_terms_key(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> bytes:

@@ -18,18 +18,22 @@ from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import is_suspended
 from tallystick.contracts.blocked_amounts import build_attempts
 from tallystick.contracts.hold_terms import (
+    LateHit,
+    clear_late_match,
     find_awaiting_payment,
     is_missing_result,
     read_hold_terms,
+    record_late_hit,
 )
 from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.pauses import read_pause, write_pause
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.resolutions import complete_release, is_own_payment
-from tallystick.contracts.roles import is_bank_attester
+from tallystick.contracts.roles import get_bank_role_holder, get_role_holder, is_bank_attester
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.aml_findings import Finding2
+from tallystick.network.proofs.governance_records import ATTESTER, SERVICES
 from tallystick.network.proofs.hold_records import held_payment_key
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.proofs.pending_records import PauseRecord, PendingState, pending_key
@@ -39,7 +43,12 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, Instruction, Payment, Subject
-from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
+from tallystick.network.wire.transactions.controls import (
+    NOT_ASSESSED,
+    POSSIBLE_MATCH,
+    PauseAction,
+    RestrictionFlag,
+)
 
 _NOT_PENDING: Final = rejected_decision(RejectReason.NOT_PENDING)
 _ACCOUNT_BYTES: Final = 20
@@ -94,11 +103,12 @@ def _apply_to_instruction(working_set: WorkingSet, transaction: Attest, bank: in
     record = pending.read_pending_record(working_set, key)
     if record is None or not record.state or record.until_ms < working_set.time_ms:
         return _NOT_PENDING
+    payment = pending.decode_pending(key, record)
     stops_capture = record.state == PendingState.CAPTURE and transaction.value != PauseAction.RESUME
     if (
         stops_capture
         and working_set.level.guards_pending
-        and is_own_payment(working_set, transaction, payer_id)
+        and is_own_payment(working_set, transaction, payment.instruction)
     ):
         return _NOT_PENDING
     if stops_capture and is_suspended(working_set, bank):
@@ -106,7 +116,6 @@ def _apply_to_instruction(working_set: WorkingSet, transaction: Attest, bank: in
     pause = _update_pause(working_set, transaction, payer_id, record.digest)
     if pause is None:
         return outcomes.STALE
-    payment = pending.decode_pending(key, record)
     is_queued = record.state == PendingState.QUEUED
     if transaction.value == PauseAction.END:
         reason = RejectReason.REVOKED if is_queued else RejectReason.DENIED
@@ -119,14 +128,27 @@ def _apply_to_instruction(working_set: WorkingSet, transaction: Attest, bank: in
 
 
 def _apply_late_result(working_set: WorkingSet, attestation: Attest) -> None:
-    """Release the hold that was waiting for this attestation, if nothing else stops it."""
+    """Release the hold that was waiting for this attestation, if nothing else stops it.
+
+    A sanctions hit is recorded with the hold instead, because the attestation itself expires.
+    """
     digest = attestation.id
     awaited = find_awaiting_payment(working_set, digest)
     if awaited is None:
         return
-    if attestations.decode_assessment(attestation.subject, attestation.value).screening_hit:
-        return
     payer = require_present(working_set.accounts[awaited.payer], "a held payment has no payer")
+    attester = get_bank_role_holder(working_set, payer.participant, ATTESTER)
+    screener = get_role_holder(working_set, SERVICES[Subject.SCREENING])
+    scorer = get_role_holder(working_set, SERVICES[Subject.SCORE])
+    assessment = attestations.decode_assessment(attestation.subject, attestation.value)
+    if assessment == NOT_ASSESSED or attestation.account not in (attester, screener, scorer):
+        return
+    if assessment.screening_hit:
+        if attestation.account in (attester, screener):
+            can_be_cleared = attestation.account != screener and attestation.value & POSSIBLE_MATCH
+            hit = LateHit.POSSIBLE if can_be_cleared else LateHit.DEFINITE
+            record_late_hit(working_set, awaited.payer, digest, hit)
+        return
     pause = read_pause(working_set, awaited.payer, digest)
     key = held_payment_key(payer.participant, digest)
     if (held_record := holds.read_held_record(working_set, key)) is not None:
@@ -158,7 +180,7 @@ def _may_release(
         return False
     if working_set.level.guards_pending:
         terms = read_hold_terms(working_set, payment.account, digest)
-        if terms.needs_reviewer:
+        if terms.needs_reviewer or terms.late_hit:
             return False
         if terms.lacks_result and not _are_results_clear(
             working_set, payment, digest, was_resumed=pause is not None
@@ -217,6 +239,8 @@ def _update_pause(
         action_until_ms=transaction.valid_until_ms,
     )
     write_pause(working_set, payer_id, digest, new_record)
+    if working_set.level.guards_pending and not new_record.is_paused:
+        clear_late_match(working_set, payer_id, digest)
     return new_record
 
 

@@ -273,7 +273,7 @@ _LEVEL_8: Final = replace(
         ("moved", 1),
         ("rotations", 1),
     ),
-    golden="874f7ac77d01cdb9c464dff012689fbed6512199cc621fca7f896f411379994f",
+    golden="492de4f10990a3ae83c8823a44d90fe833d56f5ef7b1620471f64e9278aceba7",
     guards_pending=True,
     binds_grants=True,
     shares_validator_changes=True,

@@ -11,18 +11,17 @@ from tallystick.contracts import outcomes, pending
 from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.bank_status import is_suspended
 from tallystick.contracts.holds import recall_held_payment
+from tallystick.contracts.key_history import include_former_keys
 from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.pauses import is_paused
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.restrictions import may_recall
 from tallystick.contracts.reviewers import (
-    Signer,
     approve_release,
     can_review,
     get_signer,
     is_same_customer,
-    is_same_person,
 )
 from tallystick.contracts.seeds import find_approval_key
 from tallystick.contracts.signing_limits import is_authorized
@@ -38,7 +37,7 @@ from tallystick.network.proofs.pending_records import (
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.wire.errors import require_present
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
-from tallystick.network.wire.transactions import Attest, Resolve
+from tallystick.network.wire.transactions import Attest, Instruction, Resolve
 from tallystick.network.wire.transactions.instructions import ResolveAction
 
 _NOT_PENDING: Final = rejected_decision(RejectReason.NOT_PENDING)
@@ -60,7 +59,7 @@ def resolve_instruction(working_set: WorkingSet, resolution: Resolve, sender: Ac
     if record is None or record.digest != resolution.payment:
         is_denial = resolution.action == ResolveAction.DENY
         return recall_held_payment(working_set, resolution, payer) if is_denial else _NOT_PENDING
-    if not _may_resolve(working_set, resolution, sender, payer, record):
+    if not _may_resolve(working_set, resolution, sender, payer, key, record):
         return _NOT_PENDING
     if not record.state:
         return _reject_already_ended(resolution, record)
@@ -112,6 +111,7 @@ def _may_resolve(
     resolution: Resolve,
     sender: Account,
     payer: Account,
+    key: bytes,
     record: PendingRecord,
 ) -> bool:
     """Return whether the sender may apply this action to a pending instruction."""
@@ -126,19 +126,25 @@ def _may_resolve(
     is_same_bank = sender.participant == payer.participant
     if not (is_same_bank and can_review(working_set, resolution.account, sender)):
         return False
-    is_authorization = record.state == PendingState.CAPTURE
-    return not (is_authorization and is_own_payment(working_set, resolution, resolution.payer))
+    if record.state != PendingState.CAPTURE:
+        return True
+    authorization = pending.decode_pending(key, record).instruction
+    return not is_own_payment(working_set, resolution, authorization)
 
 
-def is_own_payment(working_set: WorkingSet, action: Resolve | Attest, payer_id: bytes) -> bool:
+def is_own_payment(working_set: WorkingSet, action: Resolve | Attest, payment: Instruction) -> bool:
     """Return whether the sender of an action is the payer, who cannot take an authorization back.
 
-    That includes the accounts of the payer's customer and, from level 8, those with a common key.
+    That includes the accounts of the payer's customer and, from level 8, those with a key that
+    signed the payment. The payer's other keys prove nothing, because an account can list any public
+    key, including those of its bank's attester and reviewers.
     """
+    if is_same_customer(working_set, action.account, payment.account):
+        return True
     if not working_set.level.guards_pending:
-        return is_same_customer(working_set, action.account, payer_id)
-    payer = require_present(working_set.accounts[payer_id], "a pending payment has no payer")
-    return is_same_person(working_set, get_signer(action), Signer(payer_id, payer.keys))
+        return False
+    sender_keys = include_former_keys(working_set, *get_signer(action))
+    return not sender_keys.isdisjoint(get_signer(payment).keys)
 
 
 def _reject_already_ended(resolution: Resolve, marker: PendingRecord) -> Decision:

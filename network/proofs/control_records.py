@@ -34,9 +34,11 @@ CONTROLS_FROM_KEY: Final = b"controls-from"
 
 _SET: Final = Tag(b"tallystick/limit-set")
 _RESTRICTIONS_MAX: Final = (
-    bounds.RESTRICTIONS_MAX + bounds.POOLED_RESTRICTIONS_MAX + 1 + bounds.ASSETS_MAX
+    bounds.RESTRICTIONS_MAX + bounds.POOLED_RESTRICTIONS_MAX + 1 + bounds.ASSETS_MAX + 1
 )
-"""The authority's and the bank's shares, the bank's plain restriction, and the overflow blocks."""
+"""The authority's and the bank's shares, the bank's plain restriction, an overflow block per asset,
+and a flag that a reviewer has added under the overflow blocks' reference.
+"""
 
 
 class StoredLimitSet(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

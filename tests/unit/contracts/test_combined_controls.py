@@ -10,18 +10,24 @@ from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.hold_terms import AWAITED_RESULT, HOLD_TERMS
 from tallystick.contracts.queues import former_accounts
 from tallystick.network.wire import bounds
-from tallystick.network.wire.transactions import NO_ACCOUNT, LiftEpochLimit, Ruling
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Change,
+    LiftEpochLimit,
+    NewAsset,
+    Ruling,
+)
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.node.core.allowed_peers import may_connect
-from tests.ledger_actions import limit_row
+from tests.ledger_actions import NO_CHANGE, limit_row
 from tests.vectors.levels import bound_grants, guarded_payments
 from tests.vectors.levels.bound_grants import GrantScenario, activate
 from tests.vectors.levels.controls import HELD
-from tests.vectors.levels.guarded_payments import SCREENING, GuardedScenario
+from tests.vectors.levels.guarded_payments import BLOCK, SCREENING, GuardedScenario
 from tests.vectors.levels.history_builder import ALDER, BIRCH, checkpoint_key
-from tests.vectors.levels.instructions import CANCEL, MAY_HOLD, RELEASE
-from tests.vectors.levels.pauses import RESUME
+from tests.vectors.levels.instructions import AUTHORIZED, CANCEL, MAY_HOLD, RELEASE
+from tests.vectors.levels.pauses import END, RESUME
 from tests.vectors.levels.rotation import read_membership
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR
 from tests.vectors.levels.seeds import record_keys
@@ -248,3 +254,43 @@ def test_released_payment_that_the_payee_declines_stops_counting():
         (s.payment(s.savings, s.carol, 1_000), HELD),
         (s.payment(s.savings, s.carol, 1), "ROLLING_TOTAL"),
     )
+
+
+def test_record_with_the_most_restrictions_can_be_decoded():
+    s = GuardedScenario(8)
+    new_assets = [f"A{number:02}" for number in range(bounds.ASSETS_MAX - 2)]
+    for asset in new_assets:
+        limits = tuple(
+            s.change_rules({(rule, asset): 10**8}, tier).limits[0]
+            for rule in (1, 4)
+            for tier in (1, 2, 3)
+        )
+        fields = NO_CHANGE | {"limits": limits, "assets": (NewAsset(asset, 1, 10**9),)}
+        s.expect(s.sign(Change, s.governor, **fields))
+    for number in (*range(1, bounds.POOLED_RESTRICTIONS_MAX + 1), 0):
+        s.expect(
+            s.restrict(s.reviewer, s.alice, BLOCK, reference=number.to_bytes(32), amount_minor=1)
+        )
+    for order in range(1, bounds.RESTRICTIONS_MAX + 1):
+        s.expect(s.restrict(s.authority, s.alice, BLOCK, order=order, amount_minor=1))
+    assets = ["EUR", "JPY", *new_assets]
+    for asset in assets:
+        s.expect(s.issue(s.alice, 100, asset))
+
+    def overflow(asset):
+        payment = s.split(
+            s.alice, (s.bob, 1, asset), capturer=s.bob, settle_by_ms=s.now_ms + DAY_MS
+        )
+        s.expect((payment, AUTHORIZED), s.pause(s.attester, payment, END))
+
+    overflow("EUR")
+    for _ in range(2):  # repeating it adds no further entry
+        s.expect(
+            s.restrict(
+                s.reviewer, s.alice, RestrictionFlag.NO_CREDITS, reference=OVERFLOW_REFERENCE
+            ),
+            s.restrict(s.reviewer, s.alice, lift=BLOCK, reference=OVERFLOW_REFERENCE),
+        )
+        for asset in assets:
+            overflow(asset)
+        assert len(s.read_controls(s.alice).restrictions) == 594

@@ -391,6 +391,85 @@ def take_over_attesters_block(builder: HistoryBuilder | int) -> None:
         )
 
 
+def list_banks_keys_in_vain(builder: HistoryBuilder | int) -> None:
+    """A payer does not pass for its bank's staff by listing their public keys, now or earlier."""
+    s = GuardedScenario(builder)
+    (own_key,) = s.account(s.savings).keys
+    staff_keys = {s.account(account).keys[0] for account in (s.attester, s.reviewer, s.alder)}
+    paused, denied, ended, signed_by_reviewer = (
+        s.authorize(s.savings, s.bob, amount) for amount in (1, 2, 3, 4)
+    )
+    listing, removal = (
+        s.sign(ReplaceKeys, s.savings, holder=s.savings, keys=tuple(sorted(keys)), threshold=1)
+        for keys in ({own_key, *staff_keys}, {own_key})
+    )
+    s.expect(*((payment, AUTHORIZED) for payment in (paused, denied, ended, signed_by_reviewer)))
+    s.expect(listing)
+    s.expect(
+        s.pause(s.attester, paused, PAUSE),
+        (s.resolve(s.bob, paused, CAPTURE), "DECLINED"),
+        s.resolve(s.reviewer, denied, DENY),
+    )
+    s.expect(removal)
+    s.expect(s.pause(s.alder, ended, END))
+    s.expect(s.sign(ReplaceKeys, s.deputy, holder=s.deputy, keys=(own_key,), threshold=1))
+    s.expect((s.resolve(s.deputy, signed_by_reviewer, DENY), s.pick("NOT_PENDING", "SETTLED")))
+
+
+def remember_late_hits(builder: HistoryBuilder | int) -> None:
+    """Neither an earlier resumption nor the expiry of its attestation clears a late hit."""
+    s = GuardedScenario(builder)
+    screener = s.authority
+    s.expect(
+        s.assign_role(s.governor, "screening", screener),
+        s.set_limits(s.alder, limit_row("screening", 0, if_missing=HOLD), holder=s.savings),
+    )
+    resumed, match, bank_hit, network_hit = held = [
+        s.split(s.savings, (s.carol, amount), options=MAY_HOLD) for amount in (1, 2, 3, 4)
+    ]
+    s.expect(*((payment, HELD) for payment in held))
+    s.expect(s.pause(s.attester, resumed, PAUSE), s.pause(s.attester, resumed, RESUME))
+    s.expect(
+        *map(s.flag, (resumed, match)),
+        s.assess(s.attester, bank_hit, screening_hit=True),
+        s.assess(screener, network_hit, screening_hit=True),
+    )
+    s.expect(s.endorse(s.birch, resumed), s.assess(screener, resumed, screening_hit=False))
+    assert s.final_label(resumed) is None
+    s.skip_to(s.now_ms + 180_000)
+    s.expect(
+        *(s.assess(screener, payment, screening_hit=False) for payment in (match, bank_hit)),
+        s.assess(s.attester, network_hit, screening_hit=False),
+    )
+    assert s.final_labels(*held) == [None] * 4
+    s.expect(*(s.pause(s.attester, payment, RESUME) for payment in held[1:]))
+    assert s.final_labels(match, bank_hit, network_hit) == [s.pick("SETTLED", None), None, None]
+    s.expect(
+        s.resolve(s.reviewer, bank_hit, ResolveAction.RELEASE),
+        s.assign_role(s.governor, "screening", NO_ACCOUNT),
+    )
+    assert s.final_label(bank_hit) == "SETTLED"
+
+
+def ignore_other_banks_results(builder: HistoryBuilder | int) -> None:
+    """Another bank's attester can neither keep a payment held nor trigger its release."""
+    s = GuardedScenario(builder)
+    s.expect(
+        s.assign_bank_role(s.birch, "attester", s.carol),
+        s.set_limits(s.alder, limit_row("screening", 0, if_missing=HOLD), holder=s.savings),
+    )
+    accused, unscreened = (s.payment(s.savings, s.bob, amount) for amount in (1, 2))
+    s.expect((accused, HELD), (unscreened, HELD), s.assess(s.carol, accused, screening_hit=True))
+    s.expect(
+        s.assess(s.attester, accused, screening_hit=False), s.set_limits(s.alder, holder=s.savings)
+    )
+    s.expect(
+        s.assess(s.carol, unscreened, screening_hit=False),
+        s.assign_bank_role(s.birch, "attester", NO_ACCOUNT),
+    )
+    assert s.final_labels(accused, unscreened) == [s.pick("SETTLED", None), None]
+
+
 SCENARIOS = (
     clear_hits_within_limits,
     review_within_limits,
@@ -406,5 +485,8 @@ SCENARIOS = (
     block_expired_queued_payment,
     block_what_new_keys_revoke,
     take_over_attesters_block,
+    list_banks_keys_in_vain,
+    remember_late_hits,
+    ignore_other_banks_results,
     bind_former_settlement_account,
 )

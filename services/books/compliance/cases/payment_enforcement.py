@@ -33,7 +33,10 @@ from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 
 Outcome = Literal["unordered", "pending", "settled", "failed"]
 UNFUNDED: Final = RejectReason.INSUFFICIENT_FUNDS.code
-_BY_HAND: Final = "A reviewer can block it with `tallystick controls block` and its reference."
+_BY_HAND: Final = (
+    "A reviewer can block it with `tallystick controls block` and its reference, except on a root "
+    "account."
+)
 
 
 @dataclass(frozen=True, slots=True)
