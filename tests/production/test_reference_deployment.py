@@ -133,6 +133,15 @@ def fetch_appointment(bank: ProductionBank) -> bytes:
         return wallet.state_record(f"appointed/{bank.party.bank_ids[bank.name]}").value
 
 
+def test_client_report_names_the_validators_that_it_does_not_cover(production) -> None:
+    bank = production.bank_b
+    with BlockingWallet.connect(bank.folder, token=bank.party.token(bank.name)) as wallet:
+        gaps = wallet.list_outdated_clients(wallet.level().level).gaps
+        assert sum("not in your network.json" in gap for gap in gaps) == 4 - len(
+            wallet.network.endpoints
+        )
+
+
 def test_bank_check_finds_no_error(production: ProductionNetwork) -> None:
     for bank in production.banks:
         bank.back_up()

@@ -453,7 +453,7 @@ class QueriesMixin(BankQueriesMixin):
             Closed: The wallet is closed.
         """
         self._check_open()
-        return await read_outdated_clients(self.endpoints, self.network, level)
+        return await read_outdated_clients(self.endpoints, self.reader, self.network, level)
 
     async def collect_readiness(self, level: int, given: Sequence[ReadyAnswer] = ()) -> Readiness:
         """Collect a signed statement from each validator that its software supports a protocol

@@ -5,12 +5,14 @@ The responses are not verified. Each server reports only its own clients since i
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Annotated
 
 import msgspec
 
 from tallystick.wallet.errors import Denied, NotFound, WalletError
+from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.responses import read_json
@@ -62,7 +64,7 @@ class _ClientsResponse(msgspec.Struct, frozen=True):
 
 
 async def read_outdated_clients(
-    nodes: Endpoints, network: NetworkFile, level: int
+    nodes: Endpoints, reader: Reader, network: NetworkFile, level: int
 ) -> OutdatedClients:
     """Query every node and books instance directly, and merge their clients below `level`."""
     entries: Sequence[EndpointEntry] = (
@@ -86,6 +88,8 @@ async def read_outdated_clients(
         if (gap := _describe_gap(response, level))
     ]
     reports = [response for response in responses if isinstance(response, _ClientsResponse)]
+    if reports:
+        gaps += await _describe_unlisted_validators(reader, network)
     clients = [client for response in reports for client in response.clients]
     # If several servers report the same client, the most recent report wins.
     clients_by_key = {
@@ -96,6 +100,18 @@ async def read_outdated_clients(
     since_ms = max((response.since_ms for response in reports), default=None)
     outdated_clients = tuple(clients_by_key[key] for key in sorted(clients_by_key))
     return OutdatedClients(level, outdated_clients, since_ms, tuple(gaps))
+
+
+async def _describe_unlisted_validators(reader: Reader, network: NetworkFile) -> list[str]:
+    """Return a gap for each validator that was not queried. A bank may list only its own."""
+    with suppress(WalletError):  # then the last known validator set is used
+        await reader.record("members")
+    listed_nodes = {entry.node for entry in network.endpoints}
+    return [
+        f"validator {node}: it is not in your network.json, so its operator must check it"
+        for node in reader.members.ids
+        if node not in listed_nodes
+    ]
 
 
 async def _fetch_client_report(
