@@ -80,7 +80,10 @@ def export_days(sources: Sources, folder: Path, through: date | None, as_json: b
         f"days written: {len(new_manifests):,}, with {document['transactions']:,} transactions, in "
         f"{seconds:.1f} s; already exported: {len(exporter.existing_manifests):,}"
     )
-    _report_result(as_json, document, problem, [summary], f"{folder} is complete through {through}")
+    conclusion = f"{folder} is complete through {through}"
+    if not new_manifests and not exporter.existing_manifests:
+        conclusion = f"nothing to export yet: the network began after {through}"
+    _report_result(as_json, document, problem, [summary], conclusion)
 
 
 def verify_export(folder: Path, genesis: Path, through: date | None, as_json: bool) -> None:

@@ -103,7 +103,8 @@ class WalletOptions:
                 if (self.folder / "tokens" / f"{self.name}.jwt").exists():
                     hint = (
                         "Pass the key with --keystore. If it is not the bank's original root key, "
-                        "also pass its account with --account."
+                        "also pass its account with --account. To read an account, pass only "
+                        "--account."
                     )
                 raise BadFile(f"no keystore for {self.name!r} at {keystore}", hint=hint)
             password_file = password_file or self.folder / "wallets" / f"{self.name}.password"

@@ -64,6 +64,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         (f"{EXPORT} short --to a", 3, "the source ends early, at block 12"),
         (f"{EXPORT} late --to b", 3, "blocks 1 to 12 are missing"),
         (f"{EXPORT} late short --to c", 0, f"complete through {THIRD}"),
+        ("export archive --to e --genesis genesis.json --through 2020-01-01", 0, "began after"),
         (f"{EXPORT} archive --to genesis.json", 1, "genesis.json: File exists"),
         (f"{EXPORT} --to d --node https://127.0.0.1:1", 1, "requires --token"),
         ("export archive --to d --genesis other.json", 1, "belongs to a different network"),
