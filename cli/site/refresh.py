@@ -189,7 +189,7 @@ def _update_document(
     for entries in (endpoints, document.get("fallbacks", [])):
         for entry in list(entries):
             pin = bytes.fromhex(entry["tls_key_hash"].removeprefix("0x"))
-            was_validator, member = trust.trace_validator(pin)
+            was_validator, member = trust.trace_validator(pin, entry.get("node"))
             if member is not None:
                 unlisted.pop(member.id, None)
                 is_own = node is not None and (member.id, member.tls_key_hash) == (node.id, pin)

@@ -139,23 +139,35 @@ class Trust:
         """Return the validators of a known epoch, with their banks and TLS keys."""
         return self.get_step(epoch).members.members if epoch else self.genesis.members
 
-    def trace_validator(self, tls_key_hash: bytes) -> tuple[bool, MemberEntry | None]:
+    def trace_validator(
+        self, tls_key_hash: bytes, node: int | None = None
+    ) -> tuple[bool, MemberEntry | None]:
         """Return whether a TLS key was ever a validator's, and the validator now in its place.
 
         That is the validator itself, or one of the same bank that joined when or after it left.
+        A bank can list another bank's key, so only listings under the id `node` count. Without an
+        id, a key that several banks have listed is attributed to none of them.
         """
-        latest = self.list_validators(self.epoch)
-        for epoch in range(self.epoch, -1, -1):
-            validators = {entry.tls_key_hash: entry for entry in self.list_validators(epoch)}
-            if (former := validators.pop(tls_key_hash, None)) is not None:
-                candidates = [
-                    entry
-                    for entry in latest
-                    if entry.participant == former.participant
-                    and entry.tls_key_hash not in validators
-                ]
-                return True, next(iter(candidates), None)
-        return False, None
+        listings = [
+            (epoch, entry)
+            for epoch in range(self.epoch + 1)
+            for entry in self.list_validators(epoch)
+            if entry.tls_key_hash == tls_key_hash and node in (None, entry.id)
+        ]
+        if len({entry.participant for _, entry in listings}) != 1:
+            return False, None
+        last_epoch, former = listings[-1]
+        sibling_keys = {
+            entry.tls_key_hash
+            for entry in self.list_validators(last_epoch)
+            if entry.participant == former.participant and entry != former
+        }
+        successors = (
+            entry
+            for entry in self.list_validators(self.epoch)
+            if entry.participant == former.participant and entry.tls_key_hash not in sibling_keys
+        )
+        return True, next(successors, None)
 
     def get_members(self, step: EpochStep | None) -> MemberSet:
         """Return the validator set that a step opens, or that of genesis for None."""

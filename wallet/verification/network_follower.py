@@ -64,7 +64,7 @@ class NetworkFollower:
         has_other_key &= is_validator
         if has_other_key or (is_validator and endpoint.entry.pin != entry.pin):
             with suppress(Refused):
-                if (member := self._trust.trace_validator(entry.pin)[1]) is not None:
+                if (member := self._trust.trace_validator(entry.pin, entry.node)[1]) is not None:
                     key_hash = member.tls_key_hash.hex()
                     entry = structs.replace(entry, node=member.id, tls_key_hash=key_hash)
         if (entry.url, entry.pins) != (endpoint.entry.url, endpoint.entry.pins):

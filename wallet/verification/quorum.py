@@ -19,8 +19,9 @@ class ResponseQuorum:
         known_pins = endpoints.primary_pins
         primary_keys = frozenset(filter(checker.is_member, known_pins)) or known_pins
         self._keys = primary_keys
-        for key in (endpoint.entry.pin for endpoint in endpoints.all if endpoint.is_fallback):
-            was_validator, successor = get_shared_trust(checker.genesis).trace_validator(key)
+        for entry in (endpoint.entry for endpoint in endpoints.all if endpoint.is_fallback):
+            key, trust = entry.pin, get_shared_trust(checker.genesis)
+            was_validator, successor = trust.trace_validator(key, entry.node)
             if not was_validator or (successor and successor.tls_key_hash == key):  # not retired
                 self._keys |= {key}
         self.needed = max(1, min(checker.members.faults + 1, len(primary_keys)))

@@ -10,7 +10,9 @@ from tallystick.wallet.transport.tls import Credentials
 from tallystick.wallet.verification import network_follower, quorum
 
 OLD, NEW, OWN = (bytes([number]) * 32 for number in range(3))
-TRUST = SimpleNamespace(trace_validator=lambda _: (True, SimpleNamespace(id=501, tls_key_hash=NEW)))
+TRUST = SimpleNamespace(
+    trace_validator=lambda *_: (True, SimpleNamespace(id=501, tls_key_hash=NEW))
+)
 
 
 @pytest.mark.parametrize(
