@@ -174,7 +174,7 @@ def activate_spare(
         return outcomes.MEMBER_KEY_USED
     if not is_valid_vote_key(transaction.vote_key):
         return outcomes.BAD_VOTE_KEY
-    if rotates_keys and validator_keys.was_rekeyed_today(working_set, new_member.id):
+    if rotates_keys and _is_too_soon(working_set, membership, transaction):
         return outcomes.rejected_decision(RejectReason.ROTATION_TOO_SOON)
     if not _are_checkpoint_keys_valid(
         working_set, membership, transaction.checkpoint_keys, (new_member,)
@@ -183,6 +183,21 @@ def activate_spare(
     return _replace_validator(
         working_set, membership, old_member, new_member, transaction.checkpoint_keys
     )
+
+
+def _is_too_soon(working_set: WorkingSet, membership: Membership, move: ActivateSpare) -> bool:
+    """Return whether the id got new keys today or, from level 8, may still name another validator.
+
+    A pending removal follows a validator from the id that it has just left. If a second validator
+    took that id, a removal of both would reach only one.
+    """
+    if validator_keys.was_rekeyed_today(working_set, move.spare):
+        return True
+    if not working_set.level.shares_validator_changes:
+        return False
+    members = {entry.id for entry in membership.members}
+    last_holder = validator_keys.follow_moves(working_set, working_set.time_ms, move.spare, members)
+    return last_holder in members and last_holder != move.member
 
 
 def _replace_validator(
@@ -258,7 +273,7 @@ def _find_leaving_ids(
         return change.leaving
     return sorted(
         {
-            validator_keys.follow_moves(working_set, change, member, members)
+            validator_keys.follow_moves(working_set, change.valid_until_ms, member, members)
             for member in change.leaving
         }
     )

@@ -273,7 +273,7 @@ _LEVEL_8: Final = replace(
         ("moved", 1),
         ("rotations", 1),
     ),
-    golden="492de4f10990a3ae83c8823a44d90fe833d56f5ef7b1620471f64e9278aceba7",
+    golden="bb9b808a60797f48739ef4d1bc9363a9ca1372dc63949adc5fb1dce50e8d8843",
     guards_pending=True,
     binds_grants=True,
     shares_validator_changes=True,

@@ -16,7 +16,6 @@ from tallystick.network.wire.blocks import U64
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.ids import NodeId
 from tallystick.network.wire.membership import MemberEntry
-from tallystick.network.wire.transactions import ChangeMembers
 
 RETIRED_VOTE_KEY: Final = b"retired-key/vote/"
 """+ a former vote key → the first epoch without it."""
@@ -116,14 +115,16 @@ def record_move(working_set: WorkingSet, member: int, spare: int) -> None:
 
 
 def follow_moves(
-    working_set: WorkingSet, change: ChangeMembers, member: NodeId, members: Collection[NodeId]
+    working_set: WorkingSet, deadline_ms: int, member: NodeId, members: Collection[NodeId]
 ) -> NodeId:
-    """Return the current id of a validator that may have moved since `change` was signed."""
+    """Return the current id of a validator that may have moved since a change with this
+    deadline was signed.
+    """
     for _ in range(bounds.SPARES_MAX):
         if member in members:
             break
         move = decode_record(MOVE_RECORD, working_set.record(MOVED + b"%d" % member))
-        if move is None or not working_set.may_predate(change, move.time_ms):
+        if move is None or move.time_ms < deadline_ms - working_set.max_validity_ms:
             break
         member = NodeId(move.spare)
     return member

@@ -139,7 +139,7 @@ const REASON_ROWS = [
   [316n, "RECOVERY_OBJECTED", true, "The bank has objected. Only the endorser that it appointed can override that, and only while the bank is suspended."],
   [317n, "ENDORSER_NOT_INDEPENDENT", true, "The endorser must be at another active bank that is not the governor's, and whose root keys were not recovered after the appointment."],
   [318n, "CAP_BELOW_SUPPLY", true, "The supply cap would be lower than the asset's current supply."],
-  [330n, "ROTATION_TOO_SOON", true, "The bank has already given this validator id new keys today (UTC)."],
+  [330n, "ROTATION_TOO_SOON", true, "This validator id got new keys today (UTC), or another validator has just left it."],
 ];
 
 /** Files write the reasons from this number on as numbers, so that earlier releases can read them. */

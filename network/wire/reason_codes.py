@@ -412,7 +412,7 @@ class RejectReason(ReasonFields):
         318, "The supply cap would be lower than the asset's current supply."
     )
     ROTATION_TOO_SOON = outcome(
-        330, "The bank has already given this validator id new keys today (UTC)."
+        330, "This validator id got new keys today (UTC), or another validator has just left it."
     )
 
 

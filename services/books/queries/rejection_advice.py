@@ -140,8 +140,8 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
             "Ask the network's governor to run `tallystick members lift-limit`.",
         ),
         RejectReason.ROTATION_TOO_SOON: Advice(
-            "Validator keys already replaced today",
-            "Try again after midnight UTC. In an emergency, activate a spare id instead.",
+            "Validator id changed too recently",
+            "Try again in a day. In an emergency, activate another spare id instead.",
         ),
         RejectReason.BAD_VOTE_KEY: Advice(
             "Invalid vote key", f"Generate a new vote key for the node, {_RESIGN_ADVICE}"

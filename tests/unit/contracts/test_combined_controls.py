@@ -9,6 +9,7 @@ from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.hold_terms import AWAITED_RESULT, HOLD_TERMS
 from tallystick.contracts.queues import former_accounts
+from tallystick.network.proofs.trust import Trust
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
@@ -227,6 +228,35 @@ def test_copied_tls_key_does_not_cut_off_its_owner():
     )
     s.expect(activate(s, ALDER, 0x55, member=spare.spare))
     assert not is_admitted(spare.spare, spare.tls_key_hash)
+
+
+@pytest.mark.parametrize("owner_moves_before_copy", [0, 1, 2], ids=["pending", "live", "retired"])
+def test_clients_never_follow_a_copied_tls_key_to_the_copier(owner_moves_before_copy):
+    s = GuardedScenario(8)
+    pinned = activate(s, ALDER, 0x51)
+    moves = [(ALDER, 0x51, {}), (ALDER, 0x54, {}), (BIRCH, 0x53, {})]
+    moves.insert(owner_moves_before_copy, (BIRCH, 0x52, {"tls_key_hash": pinned.tls_key_hash}))
+    validator_sets = [read_membership(s).members]
+    for bank, key, overrides in moves:
+        s.skip_to(s.now_ms + DAY_MS)
+        s.expect(activate(s, bank, key, **overrides))
+        validator_sets.append(read_membership(s).members)
+        trust = SimpleNamespace(
+            epoch=len(validator_sets) - 1, list_validators=validator_sets.__getitem__
+        )
+        _, successor = Trust.trace_validator(trust, pinned.tls_key_hash, pinned.spare)
+        assert successor is None or successor.participant == ALDER
+    assert successor in validator_sets[-1]
+    assert Trust.trace_validator(trust, pinned.tls_key_hash) == (False, None)
+
+
+def test_id_that_one_validator_left_is_free_for_another_once_no_removal_can_name_it():
+    s = GuardedScenario(8)
+    s.expect(s.add_validator(30, BIRCH))
+    s.expect(move := activate(s, BIRCH, 0x51))
+    s.expect((activate(s, BIRCH, 0x52, member=30, spare=move.member), "ROTATION_TOO_SOON"))
+    s.skip_to(s.now_ms + DAY_MS)
+    s.expect(activate(s, BIRCH, 0x52, member=30, spare=move.member))
 
 
 def test_two_validators_cannot_share_a_checkpoint_key():

@@ -271,6 +271,22 @@ def confirm_governors_own_keys(builder: HistoryBuilder | int) -> None:
     )
 
 
+def swap_ids_in_vain(builder: HistoryBuilder | int) -> None:
+    """A bank cannot save one of two validators from removal by giving it the other's former id."""
+    s = GuardedScenario(builder)
+    s.skip_to(s.now_ms + 2 * DAY_MS)
+    for number in (32, 33, 34):
+        s.expect(s.add_validator(number, BIRCH))
+    removal = s.sign(ChangeMembers, s.governor, leaving=(32, 33), joining=(), spares=())
+    s.expect(move := activate(s, BIRCH, 0x57, member=32))
+    swap = activate(s, BIRCH, 0x58, member=33, spare=32)
+    s.expect((swap, s.pick("ROTATION_TOO_SOON", "SETTLED")))
+    s.expect((removal, s.pick("SETTLED", "UNKNOWN_MEMBER")))
+    remaining = {entry.id for entry in read_membership(s).members} & {32, 33, move.spare}
+    assert remaining == s.pick(set(), {32, move.spare})
+    s.expect((activate(s, BIRCH, 0x59, member=34, spare=32), s.pick("SETTLED", "UNKNOWN_SPARE")))
+
+
 SCENARIOS = (
     second_key_is_no_second_person,
     weaken_dual_approval_slowly,
@@ -278,6 +294,7 @@ SCENARIOS = (
     end_grants_at_recovery,
     copy_keys_in_vain,
     remove_moving_validator,
+    swap_ids_in_vain,
     take_over_at_leaving_bank,
     confirm_governors_own_keys,
 )

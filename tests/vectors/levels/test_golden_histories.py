@@ -39,7 +39,7 @@ LEVEL_DIGESTS = {
     5: "743225307e1b0212f21f20fe79615b2d59ee42c01b507877e6ad9f0025567879",
     6: "304846890bbe029902f5739a9222b2a8636df4a85cb68058bb559a3ad6e25350",
     7: "901babcc1fe4094071c4015f8fc9da7a4e4a6214f0821a3146f808baaf974fe3",
-    8: "ac78dcabacb2714110b09fb3c9cd9e5f50fec6ed8863af63dffe7cb91e47f1b6",
+    8: "eccdfb7d0eed41fec47cfa9202bb3b9f7c9dddfa1ca92f44836dc08af2d83237",
 }
 """Digests of the released protocol levels. These must never change."""
 LEVEL_7_CONSTANTS = {
