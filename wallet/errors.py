@@ -54,7 +54,7 @@ class WalletError(Exception):
         self.message = message
 
     def with_reference(self, reference: Reference) -> Self:
-        """Return a copy of this error that refers to a transaction.
+        """Return a copy of this error with a transaction reference attached.
 
         Args:
             reference: The transaction's identifiers.

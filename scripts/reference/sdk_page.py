@@ -163,7 +163,7 @@ def _get_annotation(definition: Definition) -> ast.expr | None:
     """Return the type of an attribute, or the return type of a function."""
     match definition.node:
         case ast.Assign([ast.Attribute()], ast.Call(ast.Name() as constructor)):
-            return constructor if constructor.id.istitle() else None
+            return constructor if constructor.id[0].isupper() else None
     return getattr(definition.node, "returns", None) or getattr(definition.node, "annotation", None)
 
 

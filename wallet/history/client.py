@@ -93,11 +93,11 @@ class BooksClient:
         self._endpoints = create_books_endpoints(nodes, self._books)
         self._nodes = Reader(nodes, checker, terms)
         self._queries = BooksQueries(self._endpoints, checker, terms, self._nodes)
-        self.payees: Payees = Payees(self._endpoints)
+        self.payees = Payees(self._endpoints)
         """The bank's payee directory, which maps names, IBANs and account numbers to ledger
         accounts.
         """
-        self.hits: ScreeningHits = ScreeningHits(self._endpoints)
+        self.hits = ScreeningHits(self._endpoints)
         """The sanctions screening hits in the bank's compliance cases."""
         self.control_history = ControlHistory(self._endpoints)
         self._checker = checker
