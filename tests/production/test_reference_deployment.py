@@ -137,9 +137,8 @@ def test_client_report_names_the_validators_that_it_does_not_cover(production) -
     bank = production.bank_b
     with BlockingWallet.connect(bank.folder, token=bank.party.token(bank.name)) as wallet:
         gaps = wallet.list_outdated_clients(wallet.level().level).gaps
-        assert sum("not in your network.json" in gap for gap in gaps) == 4 - len(
-            wallet.network.endpoints
-        )
+    listed = json.loads((bank.folder / "network.json").read_text())["endpoints"]
+    assert sum("not in your network.json" in gap for gap in gaps) == 4 - len(listed)
 
 
 def test_bank_check_finds_no_error(production: ProductionNetwork) -> None:
