@@ -317,7 +317,7 @@ class HoldsMixin(InstructionsMixin):
 
         Returns:
             The outcome of the cancellation, which is a separate transaction. `Settled` means that
-            the cancellation succeeded. `Rejected` with the reason NOT_WAITING means that the payment
+            the cancellation succeeded. `Rejected` with NOT_WAITING means that the payment
             was no longer held, for example because it had already been released or had expired.
 
         Raises:

@@ -179,7 +179,7 @@ class QueuesMixin(InstructionsMixin):
 
         Returns:
             The outcome of the cancellation, which is a separate transaction. `Settled` means that
-            the cancellation succeeded. `Rejected` with the reason NOT_PENDING means that the payment
+            the cancellation succeeded. `Rejected` with NOT_PENDING means that the payment
             had already left the queue, or that this account may not cancel it.
 
         Raises:
