@@ -145,14 +145,20 @@ class Trust:
         """Return whether a TLS key was ever a validator's, and the validator now in its place.
 
         That is the validator itself, or one of the same bank that joined when or after it left.
-        A bank can list another bank's key, so only listings under the id `node` count. Without an
-        id, a key that several banks have listed is attributed to none of them.
+        A bank can list another bank's key, so only listings by the bank of validator `node` count.
+        That id may be one that the bank has since replaced. Without an id, a key that several banks
+        have listed is attributed to none of them.
         """
-        listings = [
+        history = [
             (epoch, entry)
             for epoch in range(self.epoch + 1)
             for entry in self.list_validators(epoch)
-            if entry.tls_key_hash == tls_key_hash and node in (None, entry.id)
+        ]
+        banks = {entry.participant for _, entry in history if node in (None, entry.id)}
+        listings = [
+            (epoch, entry)
+            for epoch, entry in history
+            if entry.tls_key_hash == tls_key_hash and entry.participant in banks
         ]
         if len({entry.participant for _, entry in listings}) != 1:
             return False, None

@@ -247,6 +247,8 @@ def test_clients_never_follow_a_copied_tls_key_to_the_copier(owner_moves_before_
         _, successor = Trust.trace_validator(trust, pinned.tls_key_hash, pinned.spare)
         assert successor is None or successor.participant == ALDER
     assert successor in validator_sets[-1]
+    # An operator may have updated the key in network.json, but not the id.
+    assert Trust.trace_validator(trust, pinned.tls_key_hash, pinned.member) == (True, successor)
     assert Trust.trace_validator(trust, pinned.tls_key_hash) == (False, None)
 
 
