@@ -339,6 +339,8 @@ def _report(message: str) -> None:
 def _print_launch_result(
     party: "PartyFolder", level: int | None, as_json: bool, *, start_only: bool = False
 ) -> None:
+    from tallystick.services.books.config import UNLISTED_BOOKS
+
     configs = {"node": party.node_config, "books": party.path / "books" / "books.toml"}
     paths = {name: str(path) if path.exists() else None for name, path in configs.items()}
     options = f"--network {quote(str(party.path))} --as {quote(party.name)}"
@@ -354,7 +356,7 @@ def _print_launch_result(
     lines = [headline, f"  wallet commands   tallystick status {options}"]
     if paths["node"] is not None:
         lines.append(f"  node              {paths['node']}")
-    if paths["books"] is not None:
+    if paths["books"] is not None and not configs["books"].with_name(UNLISTED_BOOKS).exists():
         lines.append(
             f"  books service     tallystick books run --config {quote(str(paths['books']))}"
         )

@@ -512,11 +512,12 @@ def test_launch_lists_books_only_if_they_run(configured_root: Path) -> None:
     path = configured_root / "alpha" / "network.json"
     listed = json.loads(path.read_bytes())
     for _ in range(2):
-        require_success(configure(configured_root, "alpha", "--no-books"))
+        result = require_success(configure(configured_root, "alpha", "--no-books"))
+        assert "books run" not in result.output
         assert json.loads(path.read_bytes())["books"] == []
     settings = load_config(configured_root / "alpha" / "node" / "node.toml")
     assert "service for alpha, central. " in describe_banks_without_books(settings)
-    require_success(configure(configured_root, "alpha", "--books"))
+    assert "books run" in require_success(configure(configured_root, "alpha", "--books")).output
     assert json.loads(path.read_bytes()) == listed
     assert "service for central. " in describe_banks_without_books(settings)  # it has no node
 
