@@ -330,7 +330,8 @@ def _format_usual_activity(held_payment: WaitingPayment) -> str:
     baseline = held_payment.usual
     if baseline is None or not baseline.payments:
         return "nothing sent in the 30 days before this payment"
-    summary = f"{baseline.payments} payments in {baseline.days} days, typically {baseline.typical}"
+    noun = "payment" if baseline.payments == 1 else "payments"
+    summary = f"{baseline.payments} {noun} in {baseline.days} days, typically {baseline.typical}"
     return f"{summary}, at most {baseline.largest}; {baseline.to_this_payee} to this payee"
 
 

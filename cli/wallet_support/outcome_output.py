@@ -329,7 +329,7 @@ def show_details(document: dict[str, Any]) -> None:
             "creditor": document.get("creditor"),
             account_label: document["account"],
             "id": document["uetr"] or document["id"],
-            "digest": document["digest"] if document["outcome"] == "expired" else None,
+            "digest": document["digest"] if document["outcome"] in ("expired", "interim") else None,
             "block": block,
             "holders": ", ".join(map(str, document.get("holders", ()))),
             "held by": document.get("node"),

@@ -101,6 +101,8 @@ def test_score_is_shown_to_bank_and_hidden_from_customer(
 
     document = build_outcome_document(outcome_from_receipt(strip_findings(receipt)), terms)
     show_details(document)
-    output = f"{capsys.readouterr().out} {document}"
+    printed = capsys.readouterr().out
+    assert document["digest"] in printed  # `holds cancel` requires it
+    output = f"{printed} {document}"
     assert document["reason"] == "A_PERSON_DECIDES"
     assert [word for word in ("R0", "R28", "score") if word in output] == []
