@@ -62,6 +62,11 @@ def iter_retry_ids(id_text: str, payment_id: PaymentId) -> Iterator[PaymentId]:
     """Yield, in order, the ids of the retries that can follow a payment. The payment may itself be
     a retry.
     """
+    return map(parse_id, iter_retry_references(id_text, payment_id))
+
+
+def iter_retry_references(id_text: str, payment_id: PaymentId) -> Iterator[str]:
+    """Yield the ids of `iter_retry_ids` as text, such as `0002/again-1`."""
     attempts_done = 0
     match = _RETRY_ID_PATTERN.fullmatch(plain(id_text))
     if match and _is_reference_for_id(match.group(), payment_id):
@@ -73,7 +78,7 @@ def iter_retry_ids(id_text: str, payment_id: PaymentId) -> Iterator[PaymentId]:
         except Refused:
             return
     for attempt in range(attempts_done + 1, ATTEMPTS_MAX + 1):
-        yield parse_id(retry_id_text(id_text, payment_id, attempt))
+        yield retry_id_text(id_text, payment_id, attempt)
 
 
 def _is_reference_for_id(text: str, payment_id: PaymentId) -> bool:

@@ -6,7 +6,7 @@ addition to the original. The messages state both facts, so that the user can de
 
 from shlex import quote
 
-from tallystick.network.wire.transactions import Payment, Transaction, Transfer
+from tallystick.network.wire.transactions import Instruction, Payment, Transaction, Transfer
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.tx_builder import Terms
 
@@ -22,6 +22,12 @@ def id_conflict_message(
     `height` is the block in which `earlier_tx` settled, or None if that is not known locally.
     """
     id_text = line.id_text
+    check_command = f"tallystick receipt show {line.account.hex()} {quote(id_text)}"
+    if isinstance(earlier_tx, Instruction):
+        return (
+            f"{id_text} was already used for a payment with different details (check with: "
+            f"{check_command}); a new id would pay this line in addition"
+        )
     if not isinstance(earlier_tx, Transfer | Payment):
         return (
             f"{id_text} was already used for a transaction that is not a payment; give this line a "
@@ -41,7 +47,6 @@ def id_conflict_message(
         if now_ms <= earlier_tx.valid_until_ms
         else "it may have been paid"
     )
-    check_command = f"tallystick receipt show {line.account.hex()} {quote(id_text)}"
     return (
         f"{id_text} was already signed for {earlier_text}, and the outcome is not known locally: "
         f"{uncertainty} (check with: {check_command}); {warning}"

@@ -44,7 +44,10 @@ from tallystick.services.books.payments.duplicate_check import (
     payment_page_url,
 )
 from tallystick.services.books.payments.instructions import list_issued_assets
-from tallystick.services.books.payments.queue_option import build_queued_payment
+from tallystick.services.books.payments.queue_option import (
+    build_queued_payment,
+    derive_retry_reference,
+)
 from tallystick.services.books.people.payee_directory import resolve_payee
 from tallystick.services.books.queries.account_lookup import list_accounts
 from tallystick.services.books.queries.active_limits import list_asset_codes
@@ -130,6 +133,8 @@ class PaymentFormInput:
     """Random identifier of this instance of the form, as 64 hex digits."""
     priority: str = ""
     """The priority with which the payment may be queued, or empty if it may not."""
+    replaces: str = ""
+    """The position of the rejected payment that this one retries, which determines `id`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,8 +156,10 @@ cannot pay twice.
 @PAGES.add("GET /pay", "GET /pay/send", "GET /pay/request", "GET /pay/request/sign")
 async def show_payment_form(page_request: PageRequest) -> web.StreamResponse:
     """Render the payment form, filled in from the query string."""
-    names = ("payer", "payee", "amount", "asset", "priority")
+    names = ("payer", "payee", "amount", "asset", "priority", "replaces")
     values = PaymentFormInput(**{name: page_request.query_parameter(name) for name in names})
+    if (position := page_request.position_parameter("replaces")) is not None:
+        values = replace(values, id=await page_request.run_query(derive_retry_reference, position))
     return await _render_payment_form(
         page_request, values, occasion=page_request.query_parameter("occasion")
     )
@@ -335,6 +342,9 @@ async def save_reference(page_request: PageRequest, transfer: Transaction, refer
 _REFERENCE_IN_USE: Final = (
     "This reference is already used by payment {}. Enter a different reference."
 )
+_ALREADY_RETRIED: Final = (
+    "The rejected payment was already resent with different details. Check payment {}."
+)
 _EXPIRED_MESSAGE: Final = (
     "The payment expired before the network accepted it and can no longer settle. You can safely "
     "pay again."
@@ -446,13 +456,16 @@ def _find_duplicate(
     `Refused` if a different payment has used the reference.
     """
     payer = AccountId(transfer.account)
-    if not form_input.id:
-        return choose_attempt_key(
-            snapshot, viewer, payer, _iter_attempt_ids(transfer, form_input.occasion)
-        )
+    # Release 0.3.0 queued a rejected payment under the form's own keys, so a retry checks them too.
+    if not form_input.id or form_input.replaces:
+        attempt_ids = _iter_attempt_ids(transfer, form_input.occasion)
+        attempt_id, existing_payment = choose_attempt_key(snapshot, viewer, payer, attempt_ids)
+        if not form_input.id or existing_payment is not None:
+            return attempt_id, existing_payment
     existing_payment = find_payment_by_key(snapshot, viewer, payer, transfer.id)
     if existing_payment is not None and not _is_same_payment(existing_payment, transfer):
-        raise Refused(RejectReason.ID_TAKEN, _REFERENCE_IN_USE.format(existing_payment.place))
+        message = _ALREADY_RETRIED if form_input.replaces else _REFERENCE_IN_USE
+        raise Refused(RejectReason.ID_TAKEN, message.format(existing_payment.place))
     return transfer.id, existing_payment
 
 

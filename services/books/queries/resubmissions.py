@@ -27,8 +27,8 @@ def find_resubmission(
     """Find the payment that took the place of a failed one, or return None if the user can see no
     such payment.
 
-    It is either the latest retry from a payment file or the gateway, or the earlier payment that
-    had already used the same id.
+    It is either the latest retry from a payment file, the payment form or the gateway, or the
+    earlier payment that had already used the same id.
     """
     if failed_payment.status not in _FAILED_STATUSES:
         return None
@@ -42,11 +42,13 @@ def find_resubmission(
         return id_owner if is_original else None
     attempt_ids = list_attempt_ids(failed_payment.id)
     gateway_ids = attempt_ids[attempt_ids.index(PaymentId(failed_payment.id)) + 1 :]
-    file_ids = iter_retry_ids(
-        failed_payment.reference or failed_payment.id.hex(), PaymentId(failed_payment.id)
-    )
-    last_attempt = _find_last_attempt(snapshot, viewer, payer, failed_payment, gateway_ids)
-    return last_attempt or _find_last_attempt(snapshot, viewer, payer, failed_payment, file_ids)
+    # A retry derives its id from the hex form if the reference had not been stored yet.
+    id_texts = filter(None, (failed_payment.reference, failed_payment.id.hex()))
+    wallet_ids = (iter_retry_ids(text, PaymentId(failed_payment.id)) for text in id_texts)
+    for retry_ids in (gateway_ids, *wallet_ids):
+        if attempt := _find_last_attempt(snapshot, viewer, payer, failed_payment, retry_ids):
+            return attempt
+    return None
 
 
 def _find_last_attempt(

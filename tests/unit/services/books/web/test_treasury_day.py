@@ -9,8 +9,10 @@ from eth_account import Account
 from eth_account.messages import encode_typed_data
 from msgspec import json
 
+from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Priority
+from tallystick.services.books.database.store.payment_references import store_references
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_totals import list_bank_flows
 from tests.books.ledgers import ALDER
@@ -72,15 +74,16 @@ class Treasurer:
     def open_last_payment(self) -> PageResponse:
         return self.sign_in().open(f"/payments/{len(self.ledger.fake_ledger.blocks)}-0")
 
-    def accept_queue_offer(self, rejection: PageResponse) -> PageResponse:
+    def accept_queue_offer(self, rejection: PageResponse, **changes: str) -> PageResponse:
         (link,) = rejection.links("/pay?")
         form = self.sign_in().open(link).html
         assert '<option value="normal" selected>' in form
-        amount, occasion = (
-            re.findall(rf'name="{name}"[^>]* value="([^"]*)"', form)[0]
-            for name in ("amount", "occasion")
-        )
-        return self.review(amount, occasion=occasion, priority="normal")
+        assert re.search(r'name="id"[^>]* readonly', form)
+        fields = {
+            name: re.findall(rf'name="{name}"[^>]* value="([^"]*)"', form)[0]
+            for name in ("amount", "occasion", "id", "replaces")
+        }
+        return self.review(**fields | changes, priority="normal")
 
 
 @pytest.fixture
@@ -104,6 +107,43 @@ def test_form_queues_payment_and_offers_queueing_for_later_ones(treasurer):
     assert treasurer.ledger.get_queue(ALDER)[1].amount_minor == 1250_75
     repeated = treasurer.accept_queue_offer(rejection)
     assert repeated.headers["location"].endswith("&before=yes")
+
+
+@pytest.mark.parametrize("reference", ["", "INV-7"])
+def test_rejected_payment_links_to_its_queued_retry(treasurer, reference):
+    assert treasurer.sign(treasurer.review("11000000", id=reference)) is Status.REJECTED
+    path = f"/payments/{len(treasurer.ledger.fake_ledger.blocks)}-0"
+    rejection = treasurer.open_last_payment()
+    assert "INV" not in rejection.links("/pay?")[0]
+    review = treasurer.accept_queue_offer(rejection)
+    assert f"{reference}/again-1" in review.text  # the id that `--pay-rejected` uses
+    assert treasurer.sign(review) is Status.QUEUED
+
+    page = treasurer.sign_in().open(path)
+    assert "Resent; the new payment is pending" in page.text
+    assert page.links("/pay?") == []
+    stale = treasurer.accept_queue_offer(rejection, amount="12000000")
+    assert (stale.status, "already resent" in stale.text) == (400, True)
+
+
+def test_payment_that_an_earlier_release_queued_is_not_queued_again(treasurer):
+    assert treasurer.sign(treasurer.review("11000000")) is Status.REJECTED
+    rejection = treasurer.open_last_payment()
+    earlier_form = treasurer.accept_queue_offer(rejection, id="", replaces="")
+    assert treasurer.sign(earlier_form) is Status.QUEUED
+    assert treasurer.accept_queue_offer(rejection).headers["location"].endswith("&before=yes")
+
+
+def test_queued_retry_is_found_if_the_reference_is_stored_later(treasurer):
+    payment_id, pages = to_payment_id("INV-7"), treasurer.pages
+    assert treasurer.sign(treasurer.review("11000000", id=payment_id.hex())) is Status.REJECTED
+    path = f"/payments/{len(treasurer.ledger.fake_ledger.blocks)}-0"
+    treasurer.sign(treasurer.accept_queue_offer(treasurer.open_last_payment()))
+    references = [((treasurer.ledger.alder.account, payment_id), "INV-7")]
+    pages.run(pages.database.write_durably(store_references, pages.vault, references, 1))
+    text = treasurer.sign_in().open(path).text
+    assert "INV-7" in text
+    assert "Resent; the new payment is pending" in text
 
 
 @pytest.mark.parametrize("hour", [17.5, 20], ids=["after the cut-off", "after the close"])
