@@ -8,6 +8,7 @@ date, and finally a partial match. The lookups are in `queries`; `amount_input` 
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -24,6 +25,7 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.current_payments import attach_later_statuses
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.payee_names import find_payee_accounts
 from tallystick.services.books.queries.payments import list_payments
 from tallystick.services.books.queries.periods import get_block_time_ms
@@ -89,7 +91,7 @@ async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
         text = quoted_match[1]
     if not text:
         return redirect("/payments")
-    if (path := _find_direct_url(text)) is not None:
+    if (path := await page_request.run_query(_find_direct_url, text)) is not None:
         return redirect(path)
     cursor = page_request.position_parameter("before")
     partial_cursor = page_request.position_parameter("parts_before")
@@ -104,16 +106,16 @@ async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
     return page_request.render_page("search.html", results.as_of, sought=text, found=results)
 
 
-def _find_direct_url(text: str) -> str | None:
-    """Return the page of a position such as 48210-17 or of an account id, if `text` is one."""
-    try:
+def _find_direct_url(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> str | None:
+    """Return the page of a position such as 48210-17, or of an account that the viewer can read."""
+    with suppress(Refused):
         return f"/payments/{parse_position(text)}"
-    except Refused:
-        pass
-    try:
-        return f"/accounts/{parse_account(text).hex()}"
-    except Refused:
-        return None
+    with suppress(Refused):
+        account = parse_account(text)
+        if not viewer.everything:  # a supervisor's account page names the right shard
+            require_readable_account(snapshot, viewer, account)
+        return f"/accounts/{account.hex()}"
+    return None
 
 
 def search_payments(
@@ -273,6 +275,9 @@ def _iter_search_queries(
 ) -> Iterator[tuple[str, PaymentQuery, int | None]]:
     """Yield (title, query, decimal places of the amount) for each meaning of the search text."""
     yield "Matching ID or reference", PaymentQuery(id=text, limit=GROUP_SIZE_MAX), None
+    with suppress(Refused):
+        query = PaymentQuery(other=parse_account(text), limit=GROUP_SIZE_MAX)
+        yield "To or from this account", query, None
     if text.isdigit():  # spreadsheets display 0001 as 1
         for spelling in iter_former_spellings(text):
             query = PaymentQuery(id=spelling, limit=GROUP_SIZE_MAX)

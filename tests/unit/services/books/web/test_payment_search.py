@@ -86,6 +86,13 @@ def test_payment_is_found_by_values_shown_in_lists(clerk, scenario):
     assert search_payment_links(clerk, "4.1.2026") == []
 
 
+def test_account_of_another_bank_finds_own_payments_with_it(clerk, scenario):
+    own_account = scenario.alice.account.hex()
+    assert search_payment_links(clerk, own_account) == [f"/accounts/{own_account}"]
+    assert search_payment_links(clerk, scenario.bob.account.hex()) == scenario.pages[::-1]
+    assert search_payment_links(clerk, "ab" * 20) == []
+
+
 def test_partial_reference_finds_nothing_for_unauthorized_viewers(harness, scenario):
     for token in (harness.bank(scenario.bob), harness.supervisor):
         assert search_payment_links(PageClient(harness).sign_in(token), "Miete") == []
