@@ -265,6 +265,11 @@ def _describe_renewal(
         *(f"Skipped in the holiday file as a title: {title}." for title in holidays.titles),
         *(f"{label}: {_format_dates(dates)}." for _, label, dates in changes if dates),
     ]
+    if later_holidays := [day for day in sorted(holidays.dates) if day > last_day]:
+        lines.append(
+            f"Holidays after {last_day} are not saved, so pass them again when you renew the "
+            f"calendar: {_format_dates(later_holidays)}."
+        )
     if renewal.refusal:
         lines.append(f"This cannot be signed: {renewal.refusal}, or {_REPLACE_HINT}.")
     else:

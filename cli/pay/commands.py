@@ -13,7 +13,6 @@ import typer
 from tallystick.cli.pay.payment_file.command import pay_file, preview_file
 from tallystick.cli.pay.payment_file.journal import Journal
 from tallystick.cli.pay.payment_file.options import FileOptions
-from tallystick.cli.pay.reference_upload import upload_references
 from tallystick.cli.wallet_support.bank_payee import resolve_creditor
 from tallystick.cli.wallet_support.options import (
     TIMEOUT_S,
@@ -25,6 +24,7 @@ from tallystick.cli.wallet_support.options import (
     Timeout,
 )
 from tallystick.cli.wallet_support.output import confirm_or_exit, is_interactive
+from tallystick.cli.wallet_support.reference_upload import upload_references
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import (
     Sender,

@@ -21,6 +21,7 @@ from tallystick.cli.wallet_support.output import (
     show_json,
     show_table,
 )
+from tallystick.cli.wallet_support.reference_upload import upload_references
 from tallystick.cli.wallet_support.submission import Sending, send_and_report
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import BodyId, TxDigest
@@ -95,6 +96,8 @@ def pay(
             id=sender.id,
             timeout_s=sender.timeout_s,
         )
+        if sender.id:
+            await upload_references(wallet, [(wallet.account, outcome.reference.id, sender.id)])
         if wait and isinstance(outcome, Interim):
             return await _wait_for_outcome_or_state(wallet, outcome.reference, sender.timeout_s)
         return outcome

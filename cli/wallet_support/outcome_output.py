@@ -349,7 +349,7 @@ def show_details(document: dict[str, Any]) -> None:
     for finding in document.get("findings", ()):
         rule_number = int(finding["rule"][1:])
         if rule_number < FIRST_CONTROL_RULE:
-            typer.echo(format_finding_line(finding, asset))
+            typer.echo(format_finding_line(finding, asset, document["outcome"] == "settled"))
     for finding in document.get("controls", ()):
         typer.echo(format_control_finding(finding))
     if "fraud_score" in document:
@@ -398,15 +398,14 @@ def format_score_line(document: Mapping[str, Any]) -> str:
     return f"{document['rule']} {document['decision']:6}  {score_text}; {document['high_from']} or more is high"
 
 
-def format_finding_line(finding: Mapping[str, Any], asset: str) -> str:
+def format_finding_line(finding: Mapping[str, Any], asset: str, is_settled: bool = False) -> str:
     """Format a rule finding as one line of text, with the observed amount, the limit and any
-    remaining headroom.
+    remaining headroom. If the rule allowed the payment, its headroom assumes that it settled.
     """
     rule = finding["rule"]
     scope = RULE_SCOPES.get(int(rule[1:]), f"under version {finding['version']} of this rule")
     observed_text = f"{finding['observed']} {asset} {scope}; the limit is {finding['threshold']}"
     # A per-payment limit is not used up, so it has no remaining headroom.
-    headroom_text = (
-        f", and {finding['headroom']} can still be sent" if rule == Bound.ROLLING.value else ""
-    )
+    has_headroom = rule == Bound.ROLLING.value and (is_settled or finding["decision"] != "ALLOW")
+    headroom_text = f", and {finding['headroom']} can still be sent" if has_headroom else ""
     return f"{rule} {finding['decision']:6}  {observed_text}{headroom_text}"

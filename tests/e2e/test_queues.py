@@ -101,6 +101,8 @@ def test_liquidity_guide_commands_work(
     period = "--from 2031-01-01 --until '7 Jan 2031' --holidays holidays.csv --dry-run --json"
     days = json.loads(run_cli(f"{set_calendar} 6pm {period}"))["days"]
     assert [entry["date"][-2:] for entry in days] == ["02", "03", "07"]
+    preview = run_cli(f"{set_calendar} 6pm --holiday 2099-12-24 --dry-run")
+    assert "when you renew the calendar: 2099-12-24." in preview
     two_days = "--from 2031-01-01 --until 2031-01-02"  # one would fit once today has opened
     assert "or pass --replace" in run_cli(f"{set_calendar} 6pm {two_days} --yes", 2)
     first_date, second_date = (date.fromisoformat(day["date"]) for day in days[:2])
@@ -219,3 +221,28 @@ async def test_day_close_rejects_queued_payment_and_ends_period(
         )
         closes = await fetch_early_closes(issuer.reader, ("CHF", "EUR"), str(now.date()), "UTC")
         assert closes["CHF"] == day.close_ms
+
+
+def test_payment_file_recognizes_a_retry_that_was_queued(tmp_path, monkeypatch) -> None:
+    with running_network(tmp_path / "net", members=1, latest_level=True) as network:
+        network.start_books()
+        monkeypatch.chdir(network.folder)
+        payee, file = network.account("bank-b").hex(), Path("payments.csv")
+        file.write_text(f"id,creditor,amount,asset\nINV-7,{payee},5.00,USD\n")
+        pay_file = f"pay --file {file} --as bank-a"
+        assert "INSUFFICIENT_FUNDS" in run_cli(pay_file, 1)
+        run_cli(f"queue pay {payee} 5.00 USD --id INV-7/again-1 --as bank-a", 3)
+        with network.blocking_wallet("bank-a") as bank:
+            deadline = time.monotonic() + 60
+            while len(bank.history()) < 2 and time.monotonic() < deadline:
+                time.sleep(0.05)
+            assert bank.history()[0].reference == "INV-7/again-1"
+        assert "queued" in run_cli(f"{pay_file} --pay-rejected", 3)
+
+        network.fund(network.account("bank-a"), "20.00", "USD")
+        run_cli("queue wait INV-7/again-1 --as bank-a")
+        for options in ("", "--pay-rejected"):
+            assert "already paid" in run_cli(f"{pay_file} {options}")
+        file.write_text(file.read_text().replace("5.00", "6.00"))
+        assert "would pay this line in addition" in run_cli(f"{pay_file} --pay-rejected", 2)
+        assert "15.00" in run_cli("account balance --as bank-a")

@@ -38,7 +38,6 @@ from tallystick.cli.pay.payment_file.results import (
     write_results,
 )
 from tallystick.cli.pay.payment_file.retry_rejected import plan_retries
-from tallystick.cli.pay.reference_upload import upload_references
 from tallystick.cli.wallet_support.outcome_output import exit_code_for_outcome
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
@@ -55,6 +54,7 @@ from tallystick.cli.wallet_support.output import (
     exit_with_error,
     is_interactive,
 )
+from tallystick.cli.wallet_support.reference_upload import upload_references
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.ids import AccountId, PaymentId

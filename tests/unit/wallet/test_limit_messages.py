@@ -30,3 +30,12 @@ def test_finding_is_described_in_words_and_major_units() -> None:
         "R01 REJECT  8000.00 USD in one payment; the limit is 1000.00",
         "R04 HOLD    8000.00 USD within 24 hours; the limit is 5000.00, and 5000.00 can still be sent",
     ]
+
+
+def test_headroom_that_assumes_settlement_is_shown_only_after_settlement() -> None:
+    allowed = RuleFinding("R04", 2, "ALLOW", 200_000, 500_000, 300_000)
+    document = build_finding_document(allowed, TERMS, "USD")
+    assert format_finding_line(document, "USD", is_settled=True).endswith(
+        "3000.00 can still be sent"
+    )
+    assert format_finding_line(document, "USD", is_settled=False).endswith("the limit is 5000.00")
