@@ -96,8 +96,7 @@ def pay(
             id=sender.id,
             timeout_s=sender.timeout_s,
         )
-        if sender.id:
-            await upload_references(wallet, [(wallet.account, outcome.reference.id, sender.id)])
+        await upload_references(wallet, [(wallet.account, outcome.reference.id, sender.id)])
         if wait and isinstance(outcome, Interim):
             return await _wait_for_outcome_or_state(wallet, outcome.reference, sender.timeout_s)
         return outcome

@@ -19,6 +19,7 @@ from typer.testing import CliRunner
 from tallystick import BusinessDay, Expired, Interim, LocalSigner, Rejected, Settled, Wallet
 from tallystick.__main__ import app
 from tallystick.errors import Denied, NotSent
+from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.wire.transactions.queues import date_to_number
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.history.business_closes import fetch_early_closes
@@ -223,7 +224,9 @@ async def test_day_close_rejects_queued_payment_and_ends_period(
         assert closes["CHF"] == day.close_ms
 
 
-def test_payment_file_recognizes_a_retry_that_was_queued(tmp_path, monkeypatch) -> None:
+@pytest.mark.parametrize("base", ["INV-7", to_payment_id("INV-7").hex()], ids=["reference", "hex"])
+def test_payment_file_recognizes_a_retry_that_was_queued(tmp_path, monkeypatch, base) -> None:
+    retry_id = f"{base}/again-1"
     with running_network(tmp_path / "net", members=1, latest_level=True) as network:
         network.start_books()
         monkeypatch.chdir(network.folder)
@@ -231,16 +234,16 @@ def test_payment_file_recognizes_a_retry_that_was_queued(tmp_path, monkeypatch) 
         file.write_text(f"id,creditor,amount,asset\nINV-7,{payee},5.00,USD\n")
         pay_file = f"pay --file {file} --as bank-a"
         assert "INSUFFICIENT_FUNDS" in run_cli(pay_file, 1)
-        run_cli(f"queue pay {payee} 5.00 USD --id INV-7/again-1 --as bank-a", 3)
+        run_cli(f"queue pay {payee} 5.00 USD --id {retry_id} --as bank-a", 3)
         with network.blocking_wallet("bank-a") as bank:
             deadline = time.monotonic() + 60
             while len(bank.history()) < 2 and time.monotonic() < deadline:
                 time.sleep(0.05)
-            assert bank.history()[0].reference == "INV-7/again-1"
+            assert bank.history()[0].reference == retry_id
         assert "queued" in run_cli(f"{pay_file} --pay-rejected", 3)
 
         network.fund(network.account("bank-a"), "20.00", "USD")
-        run_cli("queue wait INV-7/again-1 --as bank-a")
+        run_cli(f"queue wait {retry_id} --as bank-a")
         for options in ("", "--pay-rejected"):
             assert "already paid" in run_cli(f"{pay_file} {options}")
         file.write_text(file.read_text().replace("5.00", "6.00"))

@@ -74,7 +74,7 @@ async def look_up_lines(
     lookup = NetworkLookup()
     outcomes = await fetch_outcomes(wallet, map(line_key, lines))
     new_lines = [line for line in lines if line_key(line) not in outcomes]
-    retries = await _find_paid_retries(wallet, lines, outcomes)
+    retries = await find_paid_retries(wallet, lines, outcomes)
     for line in lines:
         if (first_outcome := outcomes.get(line_key(line))) is not None:
             outcome = _choose_outcome(wallet, line, first_outcome, retries.get(line_key(line)))
@@ -135,7 +135,7 @@ async def _look_up_in_bulk(
     return remaining_keys
 
 
-async def _find_paid_retries(
+async def find_paid_retries(
     wallet: Wallet, lines: Iterable[Line], outcomes: Mapping[Key, ReceiptOutcome]
 ) -> dict[Key, ReceiptOutcome]:
     """For each payment whose first attempt failed, find a retry under a new id that has settled or
@@ -226,7 +226,7 @@ async def _flag_reformatted_ids(
         }
         candidates = _list_former_ids(lines, file_keys, widths)
         outcomes = await fetch_outcomes(wallet, {line_key(variant) for _, variant in candidates})
-    retries = await _find_paid_retries(wallet, (variant for _, variant in candidates), outcomes)
+    retries = await find_paid_retries(wallet, (variant for _, variant in candidates), outcomes)
     for line, variant in candidates:
         if (first_outcome := outcomes.get(line_key(variant))) is None:
             continue

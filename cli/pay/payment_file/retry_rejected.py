@@ -5,8 +5,8 @@ on the ledger. A line is therefore paid at most once, no matter how often or on 
 command runs.
 """
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from tallystick.cli.pay.payment_file.journal import Key
 from tallystick.cli.pay.payment_file.lines import build_transfer, line_key
@@ -14,11 +14,12 @@ from tallystick.cli.pay.payment_file.network_lookup import (
     decode_transaction,
     describe_id_conflict,
     fetch_outcomes,
+    find_paid_retries,
     to_line_result,
 )
 from tallystick.cli.pay.payment_file.results import PaymentResult
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.outcomes import Interim, Settled
+from tallystick.wallet.core.outcomes import Interim, ReceiptOutcome, Settled
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt
 from tallystick.wallet.core.tx_builder import has_same_intent
@@ -63,6 +64,8 @@ async def plan_retries(wallet: Wallet, lines: Sequence[Line]) -> RetryPlan:
                 plan.outcomes[line_key(candidate)] = to_line_result(outcome)
             else:
                 plan.errors[line.number] = describe_id_conflict(wallet, candidate, outcome)
+        if attempt == 0:
+            unresolved_lines = await _adopt_web_retries(wallet, unresolved_lines, outcomes)
         if not unresolved_lines:
             break
     for line in unresolved_lines:
@@ -71,3 +74,15 @@ async def plan_retries(wallet: Wallet, lines: Sequence[Line]) -> RetryPlan:
         )
     plan.lines.sort(key=lambda line: line.number)
     return plan
+
+
+async def _adopt_web_retries(
+    wallet: Wallet, lines: Sequence[Line], outcomes: Mapping[Key, ReceiptOutcome]
+) -> list[Line]:
+    """Write a line's id in hex if a retry that was derived from that form is settled or pending.
+
+    The web interface derives such ids while the books service lacks the line's reference.
+    """
+    hex_lines = {line_key(line): replace(line, id_text=line.id.hex()) for line in lines}
+    retries = await find_paid_retries(wallet, hex_lines.values(), outcomes)
+    return [hex_lines[key] if (key := line_key(line)) in retries else line for line in lines]

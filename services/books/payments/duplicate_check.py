@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
+from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -19,6 +20,8 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.payments import get_payment
+from tallystick.services.books.queries.resubmissions import find_resubmission
+from tallystick.wallet.core.retry_ids import iter_retry_references
 
 BEFORE: Final = "before"
 """Query parameter that makes the payment page say that this payment was already made and was not
@@ -58,6 +61,24 @@ def choose_attempt_key(
     raise bad_field_error(
         "Too many attempts to send this payment were rejected. Start a new payment."
     )
+
+
+def choose_retry_reference(
+    snapshot: ReadSnapshot, viewer: Viewer, failed: IndexedPayment
+) -> tuple[str, IndexedPayment | None]:
+    """Return the reference under which to retry a failed payment, and the settled or pending
+    payment that has already replaced it, if any.
+
+    `pay --file --pay-rejected` derives the same reference, so only one of the two retries settles.
+    """
+    payer = AccountId(failed.payer.account)
+    texts = iter_retry_references(failed.reference or failed.id.hex(), PaymentId(failed.id))
+    references = {to_payment_id(text): text for text in texts}
+    payment_id, existing = choose_attempt_key(snapshot, viewer, payer, references)
+    resubmission = find_resubmission(snapshot, viewer, payer, failed)
+    if resubmission is not None and resubmission.status not in (Status.REJECTED, Status.EXPIRED):
+        existing = resubmission
+    return references[payment_id], existing
 
 
 def payment_page_url(place: LedgerPosition, *, before: bool) -> str:

@@ -8,6 +8,7 @@ tracks the payment to its final outcome.
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import chain
 from secrets import token_bytes
 from typing import Final, Protocol
 
@@ -27,7 +28,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Priority, Transaction, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.view_models import (
@@ -40,18 +41,19 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.duplicate_check import (
     choose_attempt_key,
+    choose_retry_reference,
     find_payment_by_key,
     payment_page_url,
 )
 from tallystick.services.books.payments.instructions import list_issued_assets
 from tallystick.services.books.payments.queue_option import (
     build_queued_payment,
-    derive_retry_reference,
 )
 from tallystick.services.books.people.payee_directory import resolve_payee
 from tallystick.services.books.queries.account_lookup import list_accounts
 from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.books.queries.payments import get_payment
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
@@ -158,8 +160,6 @@ async def show_payment_form(page_request: PageRequest) -> web.StreamResponse:
     """Render the payment form, filled in from the query string."""
     names = ("payer", "payee", "amount", "asset", "priority", "replaces")
     values = PaymentFormInput(**{name: page_request.query_parameter(name) for name in names})
-    if (position := page_request.position_parameter("replaces")) is not None:
-        values = replace(values, id=await page_request.run_query(derive_retry_reference, position))
     return await _render_payment_form(
         page_request, values, occasion=page_request.query_parameter("occasion")
     )
@@ -183,7 +183,7 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
             payee = await page_request.run_query(resolve_payee, form_input.payee)
             form_input = replace(form_input, payee=payee.account.hex())
         transfer = _build_transfer(terms, form_input, page_request.now_ms)
-        payment_id, existing_payment = await page_request.run_query(
+        payment_id, reference, existing_payment = await page_request.run_query(
             _find_duplicate, transfer, form_input
         )
         draft: Transfer | Instruction = structs.replace(transfer, id=payment_id)
@@ -207,7 +207,8 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
         return await _render_payment_form(
             page_request, replace(form_input, id=""), FormError(NOT_PAID_TITLE, message), 400
         )
-    approval_page = await render_approval_if_required(page_request, draft, "/pay", form_input.id)
+    form_input = replace(form_input, id=reference)
+    approval_page = await render_approval_if_required(page_request, draft, "/pay", reference)
     if approval_page is not None:
         return approval_page
     return render_signing_page(page_request, terms, form_input, draft, payee=payee)
@@ -451,27 +452,39 @@ def _build_transfer(terms: Terms, form_input: PaymentFormInput, now_ms: int) -> 
 
 def _find_duplicate(
     snapshot: ReadSnapshot, viewer: Viewer, transfer: Transfer, form_input: PaymentFormInput
-) -> tuple[PaymentId, IndexedPayment | None]:
-    """Return the idempotency key to use, and the existing payment if this is a duplicate. Raise
-    `Refused` if a different payment has used the reference.
+) -> tuple[PaymentId, str, IndexedPayment | None]:
+    """Return the idempotency key to use, its reference, and the existing payment if this is a
+    duplicate. Raise `Refused` if a different payment has used the reference.
     """
     payer = AccountId(transfer.account)
-    # Release 0.3.0 queued a rejected payment under the form's own keys, so a retry checks them too.
-    if not form_input.id or form_input.replaces:
-        attempt_ids = _iter_attempt_ids(transfer, form_input.occasion)
-        attempt_id, existing_payment = choose_attempt_key(snapshot, viewer, payer, attempt_ids)
-        if not form_input.id or existing_payment is not None:
-            return attempt_id, existing_payment
-    existing_payment = find_payment_by_key(snapshot, viewer, payer, transfer.id)
+    if form_input.id and not form_input.replaces:
+        reference, conflict_message = form_input.id, _REFERENCE_IN_USE
+        existing_payment = find_payment_by_key(snapshot, viewer, payer, transfer.id)
+    else:
+        form_ids = _iter_attempt_ids(transfer, form_input.occasion)
+        first_id = next(form_ids)
+        _, existing_payment = choose_attempt_key(
+            snapshot, viewer, payer, chain([first_id], form_ids)
+        )
+        failed: IndexedPayment | None
+        if form_input.replaces:
+            failed = get_payment(snapshot, viewer, parse_position(form_input.replaces))
+        else:
+            failed = find_payment_by_key(snapshot, viewer, payer, first_id)
+        if failed is None or existing_payment is not None:
+            return first_id, "", existing_payment
+        if failed.payer.account != payer:
+            raise bad_field_error("Send the retry from the same account as the rejected payment.")
+        reference, existing_payment = choose_retry_reference(snapshot, viewer, failed)
+        conflict_message = _ALREADY_RETRIED
     if existing_payment is not None and not _is_same_payment(existing_payment, transfer):
-        message = _ALREADY_RETRIED if form_input.replaces else _REFERENCE_IN_USE
-        raise Refused(RejectReason.ID_TAKEN, message.format(existing_payment.place))
-    return transfer.id, existing_payment
+        raise Refused(RejectReason.ID_TAKEN, conflict_message.format(existing_payment.place))
+    return to_payment_id(reference), reference, existing_payment
 
 
 def _iter_attempt_ids(transfer: Transfer, occasion: str) -> Iterator[PaymentId]:
-    """Yield the idempotency keys for successive attempts at a payment. They stay the same after a
-    reload and change when the payment details do.
+    """Yield the form's idempotency key, and then the keys that release 0.3.0 used for retries. They
+    stay the same after a reload and change when the payment details do.
     """
     details = transfer.account, transfer.creditor, transfer.asset, transfer.amount_minor
     form_id = occasion or token_bytes(32).hex()

@@ -8,13 +8,12 @@ from sqlalchemy import or_, select
 from tallystick.network.proofs.business_calendar import CalendarRecord, Phase
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.proofs.pending_records import PendingState
-from tallystick.network.wire.errors import Refused, bad_field_error
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
 from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
@@ -22,12 +21,10 @@ from tallystick.services.books.index.projection.decoded_transactions import PAYM
 from tallystick.services.books.queries.business_dates import load_current_calendar
 from tallystick.services.books.queries.limit_rows import get_bank_role_holders
 from tallystick.services.books.queries.name_lookup import lookup_account_number, lookup_asset_number
-from tallystick.services.books.queries.payments import get_payment
 from tallystick.services.books.queries.rejection_advice import Advice
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.queue_builder import QUEUED_FOR_MS, parse_priority
-from tallystick.wallet.core.retry_ids import iter_retry_references
 from tallystick.wallet.core.tx_builder import Terms
 
 _QUEUE_WOULD_HELP: Final = (RejectReason.INSUFFICIENT_FUNDS, RejectReason.NOT_PERMITTED)
@@ -133,21 +130,6 @@ def build_queue_offer(
     lacked_funds = payment.reason is RejectReason.INSUFFICIENT_FUNDS
     was_blocked = lacked_funds and _was_behind_queue(snapshot, payment, asset.code, amount_minor)
     return QueueOffer(f"/pay?{urlencode(fields)}", _BEHIND_QUEUE_ADVICE if was_blocked else None)
-
-
-def derive_retry_reference(snapshot: ReadSnapshot, viewer: Viewer, position: LedgerPosition) -> str:
-    """Return the idempotency key under which a rejected payment is queued.
-
-    `pay --file --pay-rejected` derives the same key, so only one of the two retries can settle.
-
-    Raises:
-        Refused: The viewer cannot see the payment, or it has been retried too often.
-    """
-    payment = get_payment(snapshot, viewer, position)
-    references = iter_retry_references(payment.reference or payment.id.hex(), PaymentId(payment.id))
-    if (reference := next(references, None)) is None:
-        raise bad_field_error("This payment was retried too many times. Start a new payment.")
-    return reference
 
 
 def _was_behind_queue(

@@ -45,10 +45,15 @@ def find_resubmission(
     # A retry derives its id from the hex form if the reference had not been stored yet.
     id_texts = filter(None, (failed_payment.reference, failed_payment.id.hex()))
     wallet_ids = (iter_retry_ids(text, PaymentId(failed_payment.id)) for text in id_texts)
-    for retry_ids in (gateway_ids, *wallet_ids):
-        if attempt := _find_last_attempt(snapshot, viewer, payer, failed_payment, retry_ids):
-            return attempt
-    return None
+    attempts = (
+        _find_last_attempt(snapshot, viewer, payer, failed_payment, retry_ids)
+        for retry_ids in (gateway_ids, *wallet_ids)
+    )
+    return max(
+        filter(None, attempts),
+        key=lambda attempt: (attempt.status not in _FAILED_STATUSES, attempt.place),
+        default=None,
+    )
 
 
 def _find_last_attempt(

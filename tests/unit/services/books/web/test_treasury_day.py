@@ -78,12 +78,12 @@ class Treasurer:
         (link,) = rejection.links("/pay?")
         form = self.sign_in().open(link).html
         assert '<option value="normal" selected>' in form
-        assert re.search(r'name="id"[^>]* readonly', form)
+        assert 'name="id"' not in form
         fields = {
             name: re.findall(rf'name="{name}"[^>]* value="([^"]*)"', form)[0]
-            for name in ("amount", "occasion", "id", "replaces")
+            for name in ("amount", "occasion", "replaces")
         }
-        return self.review(**fields | changes, priority="normal")
+        return self.review(**fields | {"priority": "normal"} | changes)
 
 
 @pytest.fixture
@@ -129,7 +129,7 @@ def test_rejected_payment_links_to_its_queued_retry(treasurer, reference):
 def test_payment_that_an_earlier_release_queued_is_not_queued_again(treasurer):
     assert treasurer.sign(treasurer.review("11000000")) is Status.REJECTED
     rejection = treasurer.open_last_payment()
-    earlier_form = treasurer.accept_queue_offer(rejection, id="", replaces="")
+    earlier_form = treasurer.accept_queue_offer(rejection, replaces="")
     assert treasurer.sign(earlier_form) is Status.QUEUED
     assert treasurer.accept_queue_offer(rejection).headers["location"].endswith("&before=yes")
 
@@ -138,12 +138,50 @@ def test_queued_retry_is_found_if_the_reference_is_stored_later(treasurer):
     payment_id, pages = to_payment_id("INV-7"), treasurer.pages
     assert treasurer.sign(treasurer.review("11000000", id=payment_id.hex())) is Status.REJECTED
     path = f"/payments/{len(treasurer.ledger.fake_ledger.blocks)}-0"
-    treasurer.sign(treasurer.accept_queue_offer(treasurer.open_last_payment()))
+    rejection = treasurer.open_last_payment()
+    assert treasurer.sign(treasurer.accept_queue_offer(rejection)) is Status.QUEUED
     references = [((treasurer.ledger.alder.account, payment_id), "INV-7")]
     pages.run(pages.database.write_durably(store_references, pages.vault, references, 1))
+    assert treasurer.accept_queue_offer(rejection).headers["location"].endswith("&before=yes")
+    assert treasurer.sign(treasurer.review("11000000", id="INV-7/again-1")) is Status.REJECTED
     text = treasurer.sign_in().open(path).text
     assert "INV-7" in text
     assert "Resent; the new payment is pending" in text
+
+
+@pytest.mark.parametrize("is_offer_first", [False, True])
+def test_resubmitted_form_and_queue_offer_pay_once(treasurer, is_offer_first):
+    form = {"amount": "11000000", "occasion": "ab" * 32}
+    for _ in range(2):
+        assert treasurer.sign(treasurer.review(**form)) is Status.REJECTED
+    rejection, chain = treasurer.open_last_payment(), treasurer.ledger.fake_ledger
+    chain.seal(chain.make_issue(treasurer.ledger.alder, 50 * MILLION))
+    retries = [lambda: treasurer.review(**form), lambda: treasurer.accept_queue_offer(rejection)]
+    first, second = reversed(retries) if is_offer_first else retries
+    assert treasurer.sign(first()) is Status.SETTLED
+    assert second().headers["location"].endswith("&before=yes")
+
+
+def test_queue_offer_returns_after_the_retry_has_failed(treasurer):
+    assert treasurer.sign(treasurer.review("11000000", id="INV-7")) is Status.REJECTED
+    path = f"/payments/{len(treasurer.ledger.fake_ledger.blocks)}-0"
+    assert (
+        treasurer.sign(treasurer.accept_queue_offer(treasurer.open_last_payment())) is Status.QUEUED
+    )
+    treasurer.ledger.wait(5, 19)
+    for _ in range(3):
+        treasurer.ledger.fake_ledger.seal()
+    assert not treasurer.ledger.get_queue(ALDER)
+    rejection = treasurer.sign_in().open(path)
+    assert "Resent; the new payment was rejected" in rejection.text
+    assert "INV-7/again-2" in treasurer.accept_queue_offer(rejection).text
+
+
+def test_retry_from_another_account_is_refused(treasurer):
+    other_account = treasurer.ledger.fake_ledger.open(ALDER).account.hex()
+    assert treasurer.sign(treasurer.review("11000000")) is Status.REJECTED
+    page = treasurer.accept_queue_offer(treasurer.open_last_payment(), payer=other_account)
+    assert (page.status, "from the same account" in page.text) == (400, True)
 
 
 @pytest.mark.parametrize("hour", [17.5, 20], ids=["after the cut-off", "after the close"])
