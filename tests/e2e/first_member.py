@@ -111,9 +111,9 @@ def run_join_steps() -> None:
             OTHER_BANKS
         ), output_lines
         problems = [line for line in output_lines if line.startswith("error")]
-        assert all(line.startswith("error   clock: ") for line in problems), (
-            problems
-        )  # there is no time server here
+        # There is no time server here, and `./scripts/test` keeps the whole system in memory.
+        expected = re.compile(r"error   (clock: |file system: \S+ is in memory)")
+        assert all(map(expected.match, problems)), problems
         run_step("governor", WORK_DIR)
         config = "/etc/tallystick/bank-e/node.toml"
         command, deadline = (

@@ -119,7 +119,7 @@ class GraphReplayer:
         self.signers = {bank: LocalSigner.generate() for bank in self.banks}
         self.accounts: dict[str, AccountId] = {}
         self.clients = {bank: NodeClient.for_node(network, bank, bank) for bank in self.banks}
-        self._count = 0
+        self._count = len(names) << 32  # graphs of different sizes share one network
 
     def id(self) -> bytes:
         self._count += 1
@@ -134,6 +134,7 @@ class GraphReplayer:
                 self.factory.open_account(bank, root, key, tier, self.id()) for _ in names
             ]
             outcomes = await submit_until_final(self.clients[bank], raw_transactions)
+            assert {outcome.reason for outcome in outcomes} == {0}
             self.accounts |= {
                 name: AccountId(outcome.opened)
                 for name, outcome in zip(names, outcomes, strict=True)
