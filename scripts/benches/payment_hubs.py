@@ -79,7 +79,9 @@ class PaymentHubs:
                 response.raise_for_status()
                 await response.read()
 
-        await asyncio.gather(*(open_connection() for _ in range(REQUESTS_PER_PRINCIPAL_MAX)))
+        # The pool grows in steps, because hundreds of concurrent TLS handshakes can time out.
+        for count in reversed(range(REQUESTS_PER_PRINCIPAL_MAX, 0, -64)):
+            await asyncio.gather(*(open_connection() for _ in range(count)))
 
     async def pay(self, channel: str) -> float:
         """Send one payment, and return the milliseconds until it is complete."""
