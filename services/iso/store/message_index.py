@@ -78,7 +78,7 @@ def has_stale_tokens(connection: Connection, vault: Vault) -> bool:
         for order in (table.c.key, table.c.key.desc()):
             query = select(table.c.key, table.c.end_to_end_token)
             query = query.where(table.c.end_to_end_token > b"").order_by(order).limit(SAMPLE_SIZE)
-            stored = dict(connection.execute(query).tuples().all())
+            stored = dict(connection.execute(query).all())
             current = _compute_tokens(connection, vault, table, list(stored))
             if any(current[key].end_to_end_token not in (b"", stored[key]) for key in current):
                 return True
