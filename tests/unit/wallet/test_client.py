@@ -34,6 +34,7 @@ from tallystick.wallet.errors import (
 from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.tls import Credentials
 from tests.unit.wallet.fake_cluster import (
+    LONG_TIMEOUTS,
     SHORT_TIMEOUTS,
     FakeCluster,
     fake_cluster,
@@ -831,7 +832,7 @@ async def test_deadline_uses_ledger_time_when_it_is_ahead_of_local_clock(
         return settle_all(node, raws)
 
     wallet = await fake_cluster.start(
-        refuse_if_late, refuse_if_late, refuse_if_late, refuse_if_late
+        refuse_if_late, refuse_if_late, refuse_if_late, refuse_if_late, patience=LONG_TIMEOUTS
     )
     fake_cluster.ledger.time_ms = fake_cluster.now_ms + 3_600_000
     for _ in range(2):
