@@ -71,6 +71,8 @@ def choose_retry_reference(
 
     `pay --file --pay-rejected` derives the same reference, so only one of the two retries settles.
     """
+    if failed.status not in (Status.REJECTED, Status.EXPIRED):
+        raise bad_field_error(f"Payment {failed.place} has not failed, so it cannot be retried.")
     payer = AccountId(failed.payer.account)
     texts = iter_retry_references(failed.reference or failed.id.hex(), PaymentId(failed.id))
     references = {to_payment_id(text): text for text in texts}

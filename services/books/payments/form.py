@@ -46,9 +46,7 @@ from tallystick.services.books.payments.duplicate_check import (
     payment_page_url,
 )
 from tallystick.services.books.payments.instructions import list_issued_assets
-from tallystick.services.books.payments.queue_option import (
-    build_queued_payment,
-)
+from tallystick.services.books.payments.queue_option import build_queued_payment
 from tallystick.services.books.people.payee_directory import resolve_payee
 from tallystick.services.books.queries.account_lookup import list_accounts
 from tallystick.services.books.queries.active_limits import list_asset_codes

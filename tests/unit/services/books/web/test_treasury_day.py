@@ -177,6 +177,13 @@ def test_queue_offer_returns_after_the_retry_has_failed(treasurer):
     assert "INV-7/again-2" in treasurer.accept_queue_offer(rejection).text
 
 
+@pytest.mark.parametrize(("amount", "status"), [("1", Status.SETTLED), ("11000000", Status.QUEUED)])
+def test_payment_that_has_not_failed_cannot_be_retried(treasurer, amount, status):
+    assert treasurer.sign(treasurer.review(amount, priority="normal")) is status
+    page = treasurer.review(amount, replaces=f"{len(treasurer.ledger.fake_ledger.blocks)}-0")
+    assert (page.status, "cannot be retried" in page.text) == (400, True)
+
+
 def test_retry_from_another_account_is_refused(treasurer):
     other_account = treasurer.ledger.fake_ledger.open(ALDER).account.hex()
     assert treasurer.sign(treasurer.review("11000000")) is Status.REJECTED
