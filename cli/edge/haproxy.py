@@ -60,6 +60,9 @@ defaults
     # node reconnects, and must not always reach the same one.
     balance random(2)
     default-server init-addr last,libc,none inter 2s fastinter 500ms fall 2 rise 2 check-ssl verify required
+    # Count a failed connection as a failed check. Until its next checks, a dead server could
+    # otherwise be the only one that looks ready, and receive every connection.
+    default-server observe layer4 error-limit 1 on-error fail-check
 """
 _RESOLVERS: Final = """
 resolvers system

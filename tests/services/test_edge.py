@@ -19,7 +19,7 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from localnet.bulk_client import load_root_signer
-from localnet.network import BOOKS, LocalNetwork, tallystick_command, wait_until
+from localnet.network import BOOKS, BUSY_S, LocalNetwork, tallystick_command, wait_until
 from servers import haproxy, nginx
 from servers.haproxy import Balancer
 from servers.nginx import NginxServer
@@ -345,8 +345,17 @@ async def test_surviving_nodes_serve_reads_without_quorum(
     for victim in network.members[:2]:
         await asyncio.to_thread(network.kill, victim)
     control = balancer.admin
-    await asyncio.to_thread(
-        wait_until, lambda: not control.list_ready_servers("nodes"), "some stay ready"
-    )
+
+    def are_all_unready() -> bool:
+        rows = control.fetch_server_stats()
+        return all(row["status"] == "DOWN" for row in rows if row["pxname"] == "nodes-ready")
+
+    await asyncio.to_thread(wait_until, are_all_unready, "some stay ready", BUSY_S)
     async with external_banks.open_wallet("bank-a") as wallet:
+        assert (await wallet.balance()).height > 0
+
+    # The survivors can fail their checks before the dead nodes have been checked at all.
+    async with external_banks.open_wallet("bank-a") as wallet:
+        for victim in network.members[:2]:
+            assert not control.send_command(f"set server nodes-ready/{victim} health up")
         assert (await wallet.balance()).height > 0
