@@ -69,11 +69,14 @@ class BlockWatcher:
         return its result.
 
         `min_height` is the height of that block. Raises `Refused(NOT_READY)` if it is not
-        indexed within `WAIT_S`.
+        indexed, or the query does not finish, within `WAIT_S`.
         """
+        is_behind = False
 
         def run_if_indexed(snapshot: ReadSnapshot) -> tuple[T] | None:
-            if snapshot.as_of.height < min_height:
+            nonlocal is_behind
+            is_behind = snapshot.as_of.height < min_height
+            if is_behind:
                 return None
             return (
                 query_function(snapshot, *args, **kwargs),
@@ -87,10 +90,12 @@ class BlockWatcher:
                     with self.register_waiter(lambda accounts: True, min_height - 1) as waiter:
                         await waiter.wakeup.wait()
         except TimeoutError:
-            raise Refused(
-                RejectReason.NOT_READY,
-                f"The books service has not indexed block {min_height} yet. Try again in a moment.",
-            ) from None
+            cause = (
+                f"The books service has not indexed block {min_height} yet."
+                if is_behind
+                else f"The database query took longer than {WAIT_S:g} seconds."
+            )
+            raise Refused(RejectReason.NOT_READY, f"{cause} Try again in a moment.") from None
         return result[0]
 
     @contextmanager
