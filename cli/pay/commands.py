@@ -24,7 +24,7 @@ from tallystick.cli.wallet_support.options import (
     Timeout,
 )
 from tallystick.cli.wallet_support.output import confirm_or_exit, is_interactive
-from tallystick.cli.wallet_support.reference_upload import upload_references
+from tallystick.cli.wallet_support.reference_upload import pay_with_reference
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import (
     Sender,
@@ -37,10 +37,9 @@ from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.card_numbers import refuse_card_numbers
 from tallystick.wallet.argument_checks import convert_refusals
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.outcomes import Outcome, Reference
+from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payment_request import PaymentRequest, amount_to_pay
 from tallystick.wallet.errors import WalletError
-from tallystick.wallet.history.approvals import ApprovalPending
 from tallystick.wallet.payment_requests.request_payer import verify_unless_paid
 
 
@@ -163,30 +162,21 @@ def pay(
         journal = None if keep is None else Journal.open(keep, wallet.digester)
         if keep or valid_for:  # an approval has other bytes and a later deadline
             wallet.prepares_approvals = False
-        try:
-            outcome = await wallet.pay(
-                await resolve_creditor(wallet, creditor),
-                amount,
-                asset,
-                id=sender.id,
-                valid_for_s=valid_for,
-                wait=wait,
-                timeout_s=sender.timeout_s,
-                keep=None if journal is None else lambda signed: journal.record_signed([signed]),
-                allow_hold=allow_hold,
-                review_until=review_time,
-            )
-        except ApprovalPending as pending:
-            await _save_reference(wallet, pending.reference, id_)
-            raise
-        await _save_reference(wallet, outcome.reference, id_)
-        return outcome
+        payment = wallet.pay(
+            await resolve_creditor(wallet, creditor),
+            amount,
+            asset,
+            id=sender.id,
+            valid_for_s=valid_for,
+            wait=wait,
+            timeout_s=sender.timeout_s,
+            keep=None if journal is None else lambda signed: journal.record_signed([signed]),
+            allow_hold=allow_hold,
+            review_until=review_time,
+        )
+        return await pay_with_reference(wallet, payment, id_)
 
     sender.send(send_payment)
-
-
-async def _save_reference(wallet: Wallet, reference: Reference, id_: str) -> None:
-    await upload_references(wallet, [(reference.account, reference.id, id_)] if id_ else [])
 
 
 def _is_payment_request(creditor: str, asset: str) -> bool:

@@ -21,7 +21,7 @@ from tallystick.cli.wallet_support.output import (
     show_json,
     show_table,
 )
-from tallystick.cli.wallet_support.reference_upload import upload_references
+from tallystick.cli.wallet_support.reference_upload import pay_with_reference
 from tallystick.cli.wallet_support.submission import Sending, send_and_report
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import BodyId, TxDigest
@@ -84,7 +84,7 @@ def pay(
     latest_time = _parse_time_option(latest, "--latest", time.max)
 
     async def queue_payment(wallet: Wallet) -> Outcome:
-        outcome = await wallet.queue_payment(
+        payment = wallet.queue_payment(
             creditor,
             amount,
             asset,
@@ -96,7 +96,7 @@ def pay(
             id=sender.id,
             timeout_s=sender.timeout_s,
         )
-        await upload_references(wallet, [(wallet.account, outcome.reference.id, sender.id)])
+        outcome = await pay_with_reference(wallet, payment, sender.id)
         if wait and isinstance(outcome, Interim):
             return await _wait_for_outcome_or_state(wallet, outcome.reference, sender.timeout_s)
         return outcome

@@ -3,7 +3,7 @@ lists could not show them otherwise.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from typing import Final
 
@@ -11,10 +11,23 @@ from tallystick.network.card_numbers import find_texts_with_card_numbers
 from tallystick.network.proofs.payment_details import is_free_text_reference
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.history.approvals import ApprovalPending
 
 UPLOAD_TIMEOUT_S: Final = 3.0
 """Timeout for the upload. It is short because the payments do not depend on it."""
+
+
+async def pay_with_reference(wallet: Wallet, payment: Awaitable[Outcome], text: str) -> Outcome:
+    """Await a payment, and upload its reference once it has an outcome or awaits approval."""
+    try:
+        outcome = await payment
+    except ApprovalPending as pending:
+        await upload_references(wallet, [(pending.reference.account, pending.reference.id, text)])
+        raise
+    await upload_references(wallet, [(outcome.reference.account, outcome.reference.id, text)])
+    return outcome
 
 
 async def upload_references(

@@ -118,6 +118,14 @@ def test_payment_command_requires_approval_only_above_the_limit(treasury: Treasu
     assert treasury.balance_minor() == before_minor - 20_001
 
 
+def test_approver_sees_the_reference_of_a_payment_to_queue(treasury: Treasury) -> None:
+    payee = treasury.network.account("bank-a").hex()
+    approval = treasury.prepare("queue", "pay", payee, "500", "USD", "--id", "margin-1")
+    status = treasury.run("ben", "approval", "status", approval, has_key=False)
+    treasury.run("ben", "approval", "decline", approval, "--reason", "Not due", has_key=False)
+    assert re.search(r"^reference +margin-1$", status, re.MULTILINE)
+
+
 def test_declined_approval_is_not_signed(treasury: Treasury) -> None:
     approval = treasury.prepare("pay", treasury.network.account("bank-a").hex(), "500", "USD")
     treasury.run("ben", "approval", "decline", approval, "--reason", "Wrong payee", has_key=False)
