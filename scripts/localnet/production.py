@@ -116,6 +116,12 @@ class ProductionNetwork:
         """Set up, start and fund both banks, and let the validators prune. `settings` are further
         keys of `bank.toml`, and `lists` are further sanctions lists.
         """
+        self.start_unfunded_banks(settings, lists)
+        self.fund_banks()
+
+    def start_unfunded_banks(
+        self, settings: Mapping[str, object] | None = None, lists: Mapping[str, Path] | None = None
+    ) -> None:
         values = {bank.name: dict(settings or {}) for bank in self.banks}
         if self.hsm is not None:
             values[BANK_B]["hsm"] = self.hsm.uri(SERVICES_TOKEN, "KEY").replace(";object=KEY", "")
@@ -128,6 +134,10 @@ class ProductionNetwork:
         self.central_bank.wait_ready(BOOKS)
         # Pruning starts only now, because a new books database must index from block 1.
         self.consortium.start_pruning()
+        self._for_each_bank(lambda bank: bank.wait_until_ready())
+
+    def fund_banks(self) -> None:
+        """Issue the opening balances, and wait until the banks can screen payments."""
         for bank in self.banks:
             self.fund(bank, OPENING_BALANCE)
         self._for_each_bank(lambda bank: bank.wait_until_ready())

@@ -132,11 +132,15 @@ class ApprovingBank:
 
 
 def sign_form(page: PageResponse, person: int) -> dict[str, str]:
+    return sign_form_with_key(page, derive_spend_key(person).secret)
+
+
+def sign_form_with_key(page: PageResponse, secret: bytes) -> dict[str, str]:
     """Return the fields of a page's signing form, as a browser wallet completes them."""
     assert 'id="sign"' in page.html, page.text
     form = page.html.partition('id="sign"')[2].partition("</form>")[0]
     typed_data = json.loads(unescape(re.findall(r'data-typed="([^"]+)"', form)[0]))
-    wallet = Account.from_key(derive_spend_key(person).secret)
+    wallet = Account.from_key(secret)
     signature = wallet.sign_typed_data(full_message=typed_data).signature.to_0x_hex()
     fields = re.findall(r'type="hidden" name="(\w+)" value="([^"]*)"', form)
     return {name: unescape(value) for name, value in fields} | {"signature": signature}

@@ -9,6 +9,7 @@ import os
 import subprocess
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack
+from itertools import permutations
 from pathlib import Path
 from typing import NamedTuple
 
@@ -26,6 +27,7 @@ from tests.fork_server import ForkServer  # noqa: E402
 from tests.lifecycle.conformance import extend_timeouts  # noqa: E402
 from tests.lifecycle.harness import LifecycleHarness  # noqa: E402
 from tests.production.lifecycle_run import play_histories, start_webhook_receiver  # noqa: E402
+from tests.production.rejected_file import RejectedFile, pay_unfunded_file  # noqa: E402
 from tests.selection import get_rotation, group_by_function  # noqa: E402
 
 FORMS = PRODUCTION_FORMS
@@ -38,6 +40,7 @@ TIMEOUT_S = 2_400
 class Deployment(NamedTuple):
     network: ProductionNetwork
     harness: LifecycleHarness | None
+    rejected_files: list[RejectedFile]
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -105,18 +108,30 @@ def deployment(
             patch.setattr(subprocess, "_USE_POSIX_SPAWN", False)
             network.found()
             receiver = start_webhook_receiver(stack, network)
-            network.start_banks({"webhooks": [receiver.address]})
+            network.start_unfunded_banks({"webhooks": [receiver.address]})
+            rejected_files = []
+            if any("rejected_files" in item.fixturenames for item in request.session.items):
+                rejected_files = [pay_unfunded_file(*pair) for pair in permutations(network.banks)]
+            network.fund_banks()
             names = {get_parameters(item).get("history", "settled") for item in lifecycle_items}
             harness = play_histories(stack, network, receiver, names) if names else None
         if WAITS_FOR_PRUNING:
             network.wait_until_pruned()
-        yield Deployment(network, harness)
+        yield Deployment(network, harness, rejected_files)
 
 
 @pytest.fixture
 def production(deployment: Deployment) -> ProductionNetwork:
     """The running network. Its validators have pruned their first blocks."""
     return deployment.network
+
+
+@pytest.fixture
+def rejected_files(deployment: Deployment) -> dict[str, RejectedFile]:
+    """Each bank's rejected payment file, once the validators have pruned its block."""
+    if WAITS_FOR_PRUNING:
+        deployment.network.wait_until_pruned(deployment.rejected_files[-1].height)
+    return {file.payer.name: file for file in deployment.rejected_files}
 
 
 @pytest.fixture
