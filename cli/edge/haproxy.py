@@ -60,9 +60,6 @@ defaults
     # node reconnects, and must not always reach the same one.
     balance random(2)
     default-server init-addr last,libc,none inter 2s fastinter 500ms fall 2 rise 2 check-ssl verify required
-    # Count a failed connection as a failed check. Until its next checks, a dead server could
-    # otherwise be the only one that looks ready, and receive every connection.
-    default-server observe layer4 error-limit 1 on-error fail-check
 """
 _RESOLVERS: Final = """
 resolvers system
@@ -179,6 +176,10 @@ def _render_backend(
         ]
         if disconnects_unready:
             options.append("on-marked-down shutdown-sessions")
+        if name.endswith("-ready"):
+            # Until its next checks, a dead server could be the only one that looks ready. The
+            # fallback does not count failed connections, so that a brief outage cannot empty it.
+            options.append("observe layer4 error-limit 1 on-error fail-check")
         if name.endswith("-alive"):
             options.append("inter 10s")
         if backend.address.is_dns_name:
