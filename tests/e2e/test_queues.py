@@ -249,3 +249,30 @@ def test_payment_file_recognizes_a_retry_that_was_queued(tmp_path, monkeypatch, 
         file.write_text(file.read_text().replace("5.00", "6.00"))
         assert "would pay this line in addition" in run_cli(f"{pay_file} --pay-rejected", 2)
         assert "15.00" in run_cli("account balance --as bank-a")
+
+
+def test_payment_file_links_a_retry_only_to_its_own_rejection(tmp_path, monkeypatch) -> None:
+    with running_network(tmp_path / "net", members=1, latest_level=True) as network:
+        network.start_books()
+        monkeypatch.chdir(network.folder)
+        payee = network.account("bank-b").hex()
+        network.fund(network.account("bank-a"), "5.00", "USD")
+        with network.blocking_wallet("bank-a") as bank:
+            assert bank.pay(payee, "5.00", "USD", id="RENT/again-1")  # last month's retry
+            for reference in ("RENT", "INV-7"):
+                assert not bank.pay(payee, "5.00", "USD", id=to_payment_id(reference))
+                line = f"{reference},{payee},5.00,USD"
+                Path(f"{reference}.csv").write_text(f"id,creditor,amount,asset\n{line}\n")
+            network.fund(bank.account, "20.00", "USD")
+
+            assert "INSUFFICIENT_FUNDS" in run_cli("pay --file RENT.csv --as bank-a", 1)
+            refusal = run_cli("pay --file RENT.csv --as bank-a --pay-rejected", 2)
+            assert "before this line was rejected" in refusal
+
+            # The payment's page finds the retry only through the original's reference.
+            run_cli("pay --file INV-7.csv --as bank-a --pay-rejected")
+            deadline = time.monotonic() + 60
+            while len(bank.history()) < 6 and time.monotonic() < deadline:
+                time.sleep(0.05)
+            assert {"INV-7", "INV-7/again-1"} <= {entry.reference for entry in bank.history()}
+            assert bank.balance(confirmed=True).minor["USD"] == 15_00

@@ -82,7 +82,9 @@ def pay_file(options: WalletOptions, job: FileJob, json: bool) -> None:
     payments = loader.load(content, wallet.own_account)
     _exit_on_errors(job, payments, json)
     if job.pay_rejected:
+        original_lines = payments.lines
         payments = loader.prepare_retry(payments)
+        _upload_rejected_references(options, original_lines, payments.lines)
     else:
         payments = loader.check_against_network(payments)
     _exit_on_errors(job, payments, json)
@@ -145,6 +147,22 @@ def preview_file(options: WalletOptions, job: FileJob, json: bool) -> None:
         json,
         loader.directory,
     )
+
+
+def _upload_rejected_references(
+    options: WalletOptions, original_lines: Sequence[Line], planned_lines: Sequence[Line]
+) -> None:
+    """Upload the references of the lines that are retried, in case their first run did not.
+
+    Without its reference, a rejected payment's page cannot find the retry, and offers another.
+    """
+    planned_ids = {line.number: line.id for line in planned_lines}
+    references = [
+        (line.account, line.id, line.id_text)
+        for line in original_lines
+        if planned_ids.get(line.number, line.id) != line.id
+    ]
+    options.run(lambda wallet: upload_references(wallet, references), key=False)
 
 
 @dataclass(slots=True)

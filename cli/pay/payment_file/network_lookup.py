@@ -156,10 +156,17 @@ async def find_paid_retries(
             if key in retry_outcomes
         ]
         paid_outcomes |= {
-            line_key(line): outcome for line, outcome in retries if not _has_failed(outcome)
+            line_key(line): outcome
+            for line, outcome in retries
+            if not _has_failed(outcome) and not is_older(outcome, outcomes[line_key(line)])
         }
         failed_lines = [line for line, outcome in retries if _has_failed(outcome)]
     return paid_outcomes
+
+
+def is_older(retry: ReceiptOutcome, rejection: ReceiptOutcome) -> bool:
+    """Return whether a retry precedes a rejection, as when a recurring file reuses its ids."""
+    return _require_receipt(retry).outcome.height < _require_receipt(rejection).outcome.height
 
 
 def _has_failed(outcome: ReceiptOutcome | None) -> bool:

@@ -15,6 +15,8 @@ from tallystick.cli.pay.payment_file.network_lookup import (
     describe_id_conflict,
     fetch_outcomes,
     find_paid_retries,
+    format_outcome_date,
+    is_older,
     to_line_result,
 )
 from tallystick.cli.pay.payment_file.results import PaymentResult
@@ -47,6 +49,7 @@ async def plan_retries(wallet: Wallet, lines: Sequence[Line]) -> RetryPlan:
     """
     plan = RetryPlan()
     unresolved_lines = list(lines)
+    first_outcomes: Mapping[Key, ReceiptOutcome] = {}
     for attempt in range(ATTEMPTS_MAX + 1):
         attempts = [(line, line_for_attempt(line, attempt)) for line in unresolved_lines]
         outcomes = await fetch_outcomes(wallet, (line_key(candidate) for _, candidate in attempts))
@@ -59,12 +62,18 @@ async def plan_retries(wallet: Wallet, lines: Sequence[Line]) -> RetryPlan:
                 plan.skipped_lines[line.number] = f"{line.id_text} {NOT_SENT}"
             elif outcome is None:
                 plan.lines.append(candidate)
+            elif attempt and is_older(outcome, first_outcomes[line_key(line)]):
+                plan.errors[line.number] = (
+                    f"{candidate.id_text} was sent on {format_outcome_date(outcome)}, before this "
+                    "line was rejected: if they are different payments, give the line a new id"
+                )
             elif has_same_intent(decode_transaction(outcome), build_transfer(wallet, candidate)):
                 plan.lines.append(candidate)
                 plan.outcomes[line_key(candidate)] = to_line_result(outcome)
             else:
                 plan.errors[line.number] = describe_id_conflict(wallet, candidate, outcome)
         if attempt == 0:
+            first_outcomes = outcomes
             unresolved_lines = await _adopt_web_retries(wallet, unresolved_lines, outcomes)
         if not unresolved_lines:
             break

@@ -80,6 +80,11 @@ def choose_retry_reference(
     resubmission = find_resubmission(snapshot, viewer, payer, failed)
     if resubmission is not None and resubmission.status not in (Status.REJECTED, Status.EXPIRED):
         existing = resubmission
+    elif existing is not None and existing.place < failed.place:
+        raise bad_field_error(
+            f"Payment {existing.place} used the retry's reference before this payment was "
+            "rejected. If they are different payments, send this one with a new reference."
+        )
     return references[payment_id], existing
 
 

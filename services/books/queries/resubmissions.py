@@ -67,8 +67,10 @@ def _find_last_attempt(
     last_attempt = None
     for payment_id in retry_ids:
         attempt = _find_payment_by_id(snapshot, viewer, payer, payment_id)
-        if attempt is None or attempt.place < failed_payment.place:
+        if attempt is None:
             break
+        if attempt.place < failed_payment.place:  # a recurring payment file reuses its ids
+            continue
         last_attempt = attempt
         if attempt.status not in _FAILED_STATUSES:
             break

@@ -249,7 +249,7 @@ def test_references_are_uploaded_for_payments_made_elsewhere(
     delete_local_state(wallet_cli)
     monkeypatch.setattr(command, "upload_references", record_references)
     pay_file(wallet_cli, path, "--pay-rejected")
-    assert uploaded == {"0001", "0002/again-1"}
+    assert uploaded == {"0001", "0002", "0002/again-1"}
 
 
 @pytest.mark.parametrize(

@@ -184,6 +184,22 @@ def test_payment_that_has_not_failed_cannot_be_retried(treasurer, amount, status
     assert (page.status, "cannot be retried" in page.text) == (400, True)
 
 
+def test_earlier_retry_of_a_recurring_reference_does_not_count_as_paid(treasurer):
+    assert treasurer.sign(treasurer.review("6000000", id="RENT/again-1")) is Status.SETTLED
+    assert treasurer.sign(treasurer.review("6000000", id="RENT")) is Status.REJECTED
+    page = treasurer.accept_queue_offer(treasurer.open_last_payment())
+    assert (page.status, "before this payment was rejected" in page.text) == (400, True)
+
+
+def test_retry_is_found_behind_an_earlier_failed_one(treasurer):
+    for reference in ("RENT/again-1", "RENT"):
+        assert treasurer.sign(treasurer.review("11000000", id=reference)) is Status.REJECTED
+    path = f"/payments/{len(treasurer.ledger.fake_ledger.blocks)}-0"
+    retry = treasurer.accept_queue_offer(treasurer.open_last_payment())
+    assert treasurer.sign(retry) is Status.QUEUED
+    assert "Resent; the new payment is pending" in treasurer.sign_in().open(path).text
+
+
 def test_retry_from_another_account_is_refused(treasurer):
     other_account = treasurer.ledger.fake_ledger.open(ALDER).account.hex()
     assert treasurer.sign(treasurer.review("11000000")) is Status.REJECTED
