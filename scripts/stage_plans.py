@@ -8,6 +8,7 @@ import sys
 import zlib
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import recorded_costs
@@ -25,6 +26,8 @@ SLOTS = 3
 STAGE_COST_S = 250.0
 """The recorded cost of a stage. Smaller stages end closer together, but repeat more imports."""
 UNRECORDED_FILE_COST_S = 3.0
+FIRST_DEADLINE_SHARE = 0.3
+"""The share of a full run that has passed when its first queued stage ends."""
 
 STATIC_CHECKS = {
     "style": ("ruff", "check", "--quiet", "."),
@@ -142,6 +145,28 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, rotation: str | No
     )
     production = _list_form_stages(PRODUCTION_TESTS, pytest_args, rotation)
     return Plan(queue, background, SLOTS, before_queue=tuple(production))
+
+
+def add_deadlines(plan: Plan, start_s: float, duration_s: float) -> Plan:
+    """Give each test stage a Unix time after which it skips optional rotating cases.
+
+    The deadlines follow the order of the queue, so that a slow machine starts to save time early,
+    and a fast one skips nothing.
+    """
+
+    def add_deadline(stage: Stage, share: float = 1.0) -> Stage:
+        option = f"--rotate-until={start_s + share * duration_s:.0f}"
+        return replace(stage, command=(*stage.command, option)) if stage.is_pytest else stage
+
+    tests = [stage for stage in plan.queue if stage.is_pytest]
+    step = (1 - FIRST_DEADLINE_SHARE) / max(len(tests) - 1, 1)
+    shares = {stage: 1 - step * index for index, stage in enumerate(reversed(tests))}
+    return replace(
+        plan,
+        queue=tuple(add_deadline(stage, shares.get(stage, 1.0)) for stage in plan.queue),
+        background=tuple(map(add_deadline, plan.background)),
+        before_queue=tuple(map(add_deadline, plan.before_queue)),
+    )
 
 
 def _list_form_stages(folder: str, pytest_args: Sequence[str], rotation: str | None) -> list[Stage]:

@@ -38,20 +38,18 @@ def plan_run(
         plan = stage_plans.plan_full_run(pytest_args, not options.fast, rotation)
     else:
         plan = stage_plans.plan_quick_run(pytest_args, with_e2e=not options.fast)
+    if options.minutes is not None:
+        plan = stage_plans.add_deadlines(plan, time.time(), 60 * options.minutes)
     return replace(plan, queue=(*plan.queue[:1], *compatibility, *plan.queue[1:]))
 
 
 def build_selection_args(options: argparse.Namespace) -> list[str]:
     """Return the options for the plugin `tests/selection.py`."""
     if options.long:
-        args = ["--select=every"]
-    elif options.all or options.services:
-        args = ["--select=ci", f"--rotation={options.rotation}"]
-    else:
-        return ["--select=quick"]
-    if options.minutes is not None:
-        args.append(f"--rotate-until={time.time() + 60 * options.minutes}")
-    return args
+        return ["--select=every"]
+    if options.all or options.services:
+        return ["--select=ci", f"--rotation={options.rotation}"]
+    return ["--select=quick"]
 
 
 def build_parser() -> argparse.ArgumentParser:
@@ -74,7 +72,9 @@ def build_parser() -> argparse.ArgumentParser:
         help="select the rotating cases as for this full commit hash (default: that of HEAD)",
     )
     parser.add_argument(
-        "--minutes", type=int, help="start no optional rotating case after this many minutes"
+        "--minutes",
+        type=int,
+        help="skip optional rotating cases if the run is too slow to end within this many minutes",
     )
     parser.add_argument(
         "--compatibility",

@@ -78,7 +78,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         "--rotate-until",
         type=float,
         metavar="UNIX_TIME",
-        help="run the optional rotating cases last, and skip those that would start after this",
+        help="skip the optional rotating cases that would start after this",
     )
 
 
@@ -113,14 +113,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     elif config.option.select == "ci":
         _keep(config, items, {case for cases in ci_cases.values() for case in cases})
     yield
-    if config.option.rotate_until is not None:
-        items.sort(key=lambda item: item.stash[OPTIONAL])
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     deadline_s = item.config.option.rotate_until
     if deadline_s is not None and item.stash[OPTIONAL] and time.time() > deadline_s:
-        pytest.skip(f"{item.path.name}: the time for rotating cases is over; increase --minutes")
+        pytest.skip("optional rotating case: the run is behind schedule; increase --minutes")
 
 
 def group_by_function(items: Iterable[pytest.Item]) -> dict[Any, list[pytest.Item]]:

@@ -76,3 +76,13 @@ def test_queue_starts_after_the_stages_before_it(tmp_path):
     results = run_plan(Plan((queued,), slots=3, before_queue=(build_stage("quick", ""), slow)))
     assert sorted(result.stage.name for result in results) == ["queued", "quick", "slow"]
     assert not any(result.has_failed for result in results)
+
+
+def test_deadlines_follow_the_queue_and_spare_other_checks():
+    first, second, third, simulations = map(stage_plans.build_pytest_stage, "abcd")
+    check = Stage("types", ("mypy",))
+    plan = Plan((first, check, second, third), (simulations, check))
+    plan = stage_plans.add_deadlines(plan, 1_000, 100)
+    last_args = [stage.command[-1] for stage in (*plan.queue, *plan.background)]
+    deadlines = [arg.removeprefix("--rotate-until=") for arg in last_args]
+    assert deadlines == ["1030", "mypy", "1065", "1100", "1100", "mypy"]
