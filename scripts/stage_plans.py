@@ -150,8 +150,7 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, rotation: str | No
 def add_deadlines(plan: Plan, start_s: float, duration_s: float) -> Plan:
     """Give each test stage a Unix time after which it skips optional rotating cases.
 
-    The deadlines follow the order of the queue, so that a slow machine starts to save time early,
-    and a fast one skips nothing.
+    The deadlines follow the order of the queue, so that a slow machine starts to save time early.
     """
 
     def add_deadline(stage: Stage, share: float = 1.0) -> Stage:
