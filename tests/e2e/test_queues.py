@@ -22,6 +22,7 @@ from tallystick.errors import Denied, NotSent
 from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.wire.transactions.queues import date_to_number
 from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.core import tx_builder
 from tallystick.wallet.history.business_closes import fetch_early_closes
 
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/manage-liquidity.md").read_text("utf-8")
@@ -275,4 +276,18 @@ def test_payment_file_links_a_retry_only_to_its_own_rejection(tmp_path, monkeypa
             while len(bank.history()) < 6 and time.monotonic() < deadline:
                 time.sleep(0.05)
             assert {"INV-7", "INV-7/again-1"} <= {entry.reference for entry in bank.history()}
+
+            # A duplicate of the rejected id must not make the retry look like last month's.
+            duplicate = tx_builder.transfer(
+                bank.wallet.terms,
+                account=bank.account,
+                creditor=network.account("bank-b"),
+                amount="6.00",
+                asset="USD",
+                id=to_payment_id("INV-7"),
+                now_ms=bank.wallet.now_ms(),
+            )
+            assert get_reason_code(bank.send(bank.wallet.sign(duplicate))) == "ID_TAKEN"
+            for options in ("", "--pay-rejected"):
+                assert "already paid" in run_cli(f"pay --file INV-7.csv --as bank-a {options}")
             assert bank.balance(confirmed=True).minor["USD"] == 15_00
