@@ -1,6 +1,6 @@
 """Accepts TLS connections on the peer port, and limits how long and how many stay open.
 
-A handshake over a slow link cannot be told from an idle client. Every connection therefore gets a
+A handshake over a slow link looks the same as an idle client. Every connection therefore gets a
 short time, and only a fixed number get more.
 """
 

@@ -66,7 +66,7 @@ RECHECK_MS: Final = 5_000
 FIRST_RECHECK_MS: Final = 500
 """The same while a payment is younger than `RECHECK_MS`, in which time a failover ends."""
 RECALL_RECHECK_MS: Final = 30_000
-"""Delay before rechecking an undecided recall."""
+"""Delay before rechecking an undecided recall that is older than this."""
 HELD_RECHECK_MS_MAX: Final = 60_000
 """The longest interval between two lookups of a held or queued payment. It grows with the payment's
 age. `pending_watch` normally triggers the lookup as soon as the payment ends.
@@ -422,8 +422,10 @@ class GatewayWorker:
         await parts.answers.send_interim_replies(results.interim)
         await parts.answers.complete_without_response(results.silent)
         now_ms = parts.now_ms()
-        interim_numbers = list({reply.row.number for reply in results.interim})
-        for numbers, delay_ms in (results.later, RECHECK_MS), (interim_numbers, RECALL_RECHECK_MS):
+        ages_ms = {reply.row.number: now_ms - reply.row.came_ms for reply in results.interim}
+        old = [number for number, age_ms in ages_ms.items() if age_ms > RECALL_RECHECK_MS]
+        recent = [*results.later, *ages_ms.keys() - old]
+        for numbers, delay_ms in (recent, RECHECK_MS), (old, RECALL_RECHECK_MS):
             if numbers:
                 await parts.database.write(message_store.reschedule, numbers, now_ms + delay_ms)
 

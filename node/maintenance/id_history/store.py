@@ -41,7 +41,7 @@ from tallystick.node.storage.leveldb import LevelStore, has_database_files
 PAGE_ENTRIES: Final = 48
 """Entries per row, which then fills one of LevelDB's 4 kB blocks."""
 RANGE_BYTES_MAX: Final = 512 * 1024
-"""Size of the entries that are served or expired at once, unless a single block has more."""
+"""Size of the entries that are served or expired in one step, unless a single block has more."""
 WRITE_BUFFER_BYTES: Final = 16 * 1024 * 1024
 """Size of the memtable, about 100,000 ids."""
 UNKNOWN_MS: Final = 2**63 - 1

@@ -1,4 +1,4 @@
-"""Builds the pacs.028 that stands in for a request when the gateway knows only a payment's UETR."""
+"""Builds the pacs.028 that replaces a request when the gateway knows only a payment's UETR."""
 
 from datetime import datetime
 from typing import Final
