@@ -18,7 +18,7 @@ from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, 
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
-from tallystick.wallet.errors import OutcomeUnknown
+from tallystick.wallet.errors import OutcomeUnknown, Unreachable
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.submission.attached_credential import get_attached_credential
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
@@ -42,10 +42,16 @@ class LedgerNodes:
     lose: str = ""
     received: list[bytes] = field(default_factory=list)
     credential: str = ""
+    limit_check: Any = None
 
     async def account_keys(self, account: bytes, _token: str) -> AccountKeys:
         record = self.bank.ledger.ledger.account(account)
         return AccountKeys(tuple(sorted(record.keys)), record.threshold)
+
+    async def fetch_limit_check(self, account: bytes, _token: str):
+        if self.limit_check is None:
+            raise Unreachable("no node responded")
+        return self.limit_check
 
     async def find_used_id(self, account: bytes, ids: list[bytes], token: str) -> bytes | None:
         state = self.bank.ledger.ledger.state

@@ -126,6 +126,18 @@ def test_approver_sees_the_reference_of_a_payment_to_queue(treasury: Treasury) -
     assert re.search(r"^reference +margin-1$", status, re.MULTILINE)
 
 
+def test_payment_above_the_networks_limit_never_reaches_an_approver(treasury: Treasury) -> None:
+    with treasury.wallet("anna") as anna:
+        cap, listed = anna.limits().assets["USD"].one_payment, anna.list_approvals()
+        payee, message = treasury.network.account("bank-a").hex(), f"limit of {cap:,} per payment"
+        output = treasury.run("anna", "pay", payee, str(cap + 1), "USD", "--json", code=4)
+        assert "CAP_PER_PAYMENT" in output
+        assert message in output
+        file = write_payment_file(treasury, "huge.csv", {"huge-1": "1.00", "huge-2": str(cap + 1)})
+        assert "Line 3" in treasury.run("anna", "pay", "--file", file, code=4)
+        assert anna.list_approvals() == listed
+
+
 def test_declined_approval_is_not_signed(treasury: Treasury) -> None:
     approval = treasury.prepare("pay", treasury.network.account("bank-a").hex(), "500", "USD")
     treasury.run("ben", "approval", "decline", approval, "--reason", "Wrong payee", has_key=False)

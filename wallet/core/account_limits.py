@@ -210,9 +210,13 @@ def compute_limits(
     rules: ProvenRecord,
     terms: Terms,
     usage: ReportedUsage,
+    *,
+    with_unfunded: bool = False,
 ) -> Limits:
     """Compute an account's limits from its verified account and rules records, and its reported
     usage. Raises `Refused(UNKNOWN_ACCOUNT)` if the account does not exist.
+
+    `with_unfunded` includes the assets in which the account has no balance.
     """
     if record.value is None:
         raise Refused(RejectReason.UNKNOWN_ACCOUNT)
@@ -231,8 +235,9 @@ def compute_limits(
         sent_by_hour = sent_by_asset.setdefault(asset, {})
         sent_by_hour[hour] = sent_by_hour.get(hour, 0) + amount_minor
     asset_limits = {}
-    for asset, balance_minor in account_state.balances:
-        if balance_minor:
+    balances = dict.fromkeys(terms.exponents if with_unfunded else (), 0)
+    for asset, balance_minor in (balances | dict(account_state.balances)).items():
+        if balance_minor or with_unfunded:
             sent_by_hour = sent_by_asset.get(asset, {})
             asset_limit = _compute_asset_limit(
                 asset, balance_minor, tier_limits, sent_by_hour, terms

@@ -70,6 +70,7 @@ from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.payment_request import PaymentRequest2
 from tallystick.wallet.core.signed_transaction import Signed
+from tallystick.wallet.reads.limit_check import LimitCheck, fetch_limit_check
 from tallystick.wallet.transport.network_file import NetworkFile
 from tallystick.wallet.transport.request_ids import request_id
 from tallystick.wallet.verification.network_follower import reload_network
@@ -226,6 +227,12 @@ class PaymentSubmitter:
         """Return how many signatures the ledger now requires for a transaction."""
         async with self._open_wallet(token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
             return await wallet.signatures_required(transaction)
+
+    async def fetch_limit_check(self, account: bytes, token: str) -> LimitCheck:
+        """Return an account's current limits."""
+        async with self._open_wallet(token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
+            await wallet.learn_assets()
+            return await fetch_limit_check(wallet.reader, wallet.terms, AccountId(account))
 
     async def find_used_id(self, account: bytes, ids: Sequence[bytes], token: str) -> bytes | None:
         """Return one of these ids that the validators report as used, or None."""

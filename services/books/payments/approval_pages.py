@@ -20,10 +20,12 @@ from tallystick.services.books.database.store.approvals import build_signed_tran
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.actions import (
     REASON_MAX,
-    SIGNING_RULES,
     ApprovalActions,
 )
-from tallystick.services.books.payments.approvals.preparation import describe_for_viewer
+from tallystick.services.books.payments.approvals.preparation import (
+    build_actions,
+    describe_for_viewer,
+)
 from tallystick.services.books.payments.approvals.queries import (
     ApprovalState,
     ApprovalView,
@@ -192,14 +194,3 @@ def _describe_approvals(
             description = add_message_facts(description, summary)
         rows.append((view, description.with_reference(view.reference), summary))
     return rows
-
-
-def build_actions(page_request: PageRequest) -> ApprovalActions:
-    """Return the actions of the signed-in user."""
-    return ApprovalActions(
-        page_request.books,
-        page_request.request.app.get(SIGNING_RULES),
-        page_request.viewer,
-        page_request.identity.token,
-        page_request.now_ms,
-    )

@@ -25,10 +25,10 @@ from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_int
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.approvals import build_signed_transaction
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.payments.approval_pages import ERROR_STATUSES, build_actions
+from tallystick.services.books.payments.approval_pages import ERROR_STATUSES
 from tallystick.services.books.payments.approvals import batches
 from tallystick.services.books.payments.approvals.actions import REASON_MAX
-from tallystick.services.books.payments.approvals.preparation import name_accounts
+from tallystick.services.books.payments.approvals.preparation import build_actions, name_accounts
 from tallystick.services.books.payments.approvals.queries import (
     ApprovalState,
     ApprovalView,

@@ -173,7 +173,7 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
     invalid.
     """
     form_data = await read_submit_form(page_request)
-    form_input = PaymentFormInput(
+    form_input = entered = PaymentFormInput(
         *(form_data.get(name, "").strip() for name in PaymentFormInput.__slots__)
     )
     terms = page_request.terms.with_assets(await page_request.run_query(list_asset_codes))
@@ -196,10 +196,7 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
                 page_request.now_ms,
             )
     except Refused as refusal:
-        form_error = FormError(NOT_PAID_TITLE, refusal.detail)
-        return await _render_payment_form(
-            page_request, form_input, form_error, 400, form_input.occasion
-        )
+        return await _render_refusal(page_request, entered, refusal)
     if existing_payment is not None:
         return redirect_to_duplicate(existing_payment.place)
     if holds_card_number(form_input.id):
@@ -207,11 +204,21 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
         return await _render_payment_form(
             page_request, replace(form_input, id=""), FormError(NOT_PAID_TITLE, message), 400
         )
-    form_input = replace(form_input, id=reference)
-    approval_page = await render_approval_if_required(page_request, draft, "/pay", reference)
+    try:
+        approval_page = await render_approval_if_required(page_request, draft, "/pay", reference)
+    except Refused as refusal:
+        return await _render_refusal(page_request, entered, refusal)
     if approval_page is not None:
         return approval_page
+    form_input = replace(form_input, id=reference)
     return render_signing_page(page_request, terms, form_input, draft, payee=payee)
+
+
+async def _render_refusal(
+    page_request: PageRequest, entered: PaymentFormInput, refusal: Refused
+) -> web.Response:
+    form_error = FormError(NOT_PAID_TITLE, refusal.detail)
+    return await _render_payment_form(page_request, entered, form_error, 400, entered.occasion)
 
 
 def redirect_to_duplicate(place: LedgerPosition) -> web.Response:

@@ -42,6 +42,7 @@ from tallystick.services.books.payments.approvals.queries import (
     ApprovalState,
     ApprovalView,
     build_views,
+    find_id_uses,
     get_approval,
 )
 from tallystick.services.books.queries.name_lookup import (
@@ -56,6 +57,7 @@ from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.signed_transaction import build_reference
 from tallystick.wallet.core.tx_builder import Terms, has_same_intent
 from tallystick.wallet.errors import WalletError
+from tallystick.wallet.reads.limit_check import LimitCheck
 
 OPEN_APPROVALS_MAX: Final = 1_000
 """Maximum number of one account's approvals that await signatures, not counting batches."""
@@ -90,6 +92,10 @@ class SigningRules(Protocol):
 
     async def account_keys(self, account: bytes, token: str) -> AccountKeys:
         """Return an account's current keys and threshold."""
+        ...
+
+    async def fetch_limit_check(self, account: bytes, token: str) -> LimitCheck:
+        """Return an account's current limits."""
         ...
 
     async def find_used_id(self, account: bytes, ids: Sequence[bytes], token: str) -> bytes | None:
@@ -134,6 +140,7 @@ class ApprovalActions:
         draft = self.build_draft(transaction, bank, account_keys)
         draft = structs.replace(draft, payee_credential=_normalize_credential(payee_credential))
         (step,) = await self.build_signing_steps(StepAction.PREPARED, [draft], key, [signature])
+        await self.check_limits(transaction)
         approval = await self.books.database.write_durably(self._store_new_approval, draft, step)
         return (await self.books.run_query(build_views, [approval], self.now_ms))[0]
 
@@ -144,6 +151,30 @@ class ApprovalActions:
         if account_keys.threshold == 1:
             raise bad_field_error("This account needs only one signature. Send it directly.")
         return bank, account_keys
+
+    async def check_limits(self, transaction: Transaction) -> None:
+        """Refuse a new payment that the account's limits would reject.
+
+        A repeated one is never refused: it may have used up the limit itself, or may still settle.
+        """
+        if (failure := await self.find_limit_refusal([transaction])) is None:
+            return
+        account, ids = transaction.account, [transaction.id]
+        listed = await self.books.database.read(load_approvals_by_id, self.books.keys, account, ids)
+        if not (
+            any(approval.is_live(self.now_ms) for approval in listed)
+            or await self.books.run_query(find_id_uses, account, ids)
+            or await self.find_used_id(account, ids)
+        ):
+            raise failure[1]
+
+    async def find_limit_refusal(self, drafts: Sequence[Transaction]) -> tuple[int, Refused] | None:
+        """Return the first of an account's payments that exceeds a limit, if the nodes can say."""
+        if self.rules is not None and drafts[0].totals_by_asset():
+            with suppress(WalletError, TimeoutError):  # the ledger enforces the limits anyway
+                check = await self.rules.fetch_limit_check(drafts[0].account, self.token)
+                return check.find_first_refusal(drafts)
+        return None
 
     def build_draft(self, transaction: Transaction, bank: int, keys: AccountKeys) -> StoredApproval:
         """Validate a transaction, and return its approval without any steps."""

@@ -107,9 +107,18 @@ async def check_file(
         raise bad_field_error("Each line must have its own id.")
     refuse_card_numbers([options.name, *(line.id_text for line in lines)], "a file's name or an id")
     await actions.check_account(lines[0].transaction.account)
-    return await actions.books.run_query(
+    batch = await actions.books.run_query(
         _check_against_history, actions.viewer, lines, options, actions.now_ms
     )
+    if batch is not None:
+        return batch
+    numbers: dict[bytes, int] = {line.transaction.id: line.number for line in lines}
+    if used_id := await actions.find_used_id(lines[0].transaction.account, list(numbers)):
+        raise _line_error(numbers[used_id], "the validators report that its id was used before")
+    if failure := await actions.find_limit_refusal([line.transaction for line in lines]):
+        index, refusal = failure
+        raise Refused(refusal.reason, f"Line {lines[index].number}: {refusal.detail}")
+    return None
 
 
 async def prepare_file(
@@ -127,9 +136,6 @@ async def prepare_file(
         return existing_batch
     account, vault, now_ms = lines[0].transaction.account, actions.books.keys, actions.now_ms
     bank, keys = await actions.check_account(account)
-    numbers: dict[bytes, int] = {line.transaction.id: line.number for line in lines}
-    if (used_id := await actions.find_used_id(account, list(numbers))) is not None:
-        raise _line_error(numbers[used_id], "the validators report that its id was used before")
     drafts = await asyncio.to_thread(
         lambda: [actions.build_draft(line.transaction, bank, keys) for line in lines]
     )

@@ -15,7 +15,7 @@ from tallystick.network.wire.transactions import ManageQueue, Resolve
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.payments.approvals.actions import SIGNING_RULES
+from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, ApprovalActions
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.payments import get_payment_legs
@@ -48,6 +48,7 @@ async def render_approval_if_required(
     """Render the page that prepares `draft` for approval, or return None if one signature suffices.
 
     It also returns None if the nodes cannot say. The ledger then refuses a missing signature.
+    Raises `Refused` if the account's limits would reject the payment.
     """
     rules = page_request.request.app.get(SIGNING_RULES)
     try:
@@ -58,6 +59,7 @@ async def render_approval_if_required(
         return None
     if signatures_required == 1:
         return None
+    await build_actions(page_request).check_limits(draft)
     terms = page_request.terms
     request_until_ms = None if request is None else request.until_ms
     until_ms = approval_deadline_ms(draft, terms, page_request.now_ms, request_until_ms)
@@ -130,3 +132,14 @@ def _format_party(party: Party, terms: Terms) -> str:
     if party.account == terms.root_account(ParticipantId(party.participant)):
         return party.bank
     return f"{party.name} ({party.bank})" if party.name else f"an account at {party.bank}"
+
+
+def build_actions(page_request: PageRequest) -> ApprovalActions:
+    """Return the actions of the signed-in user."""
+    return ApprovalActions(
+        page_request.books,
+        page_request.request.app.get(SIGNING_RULES),
+        page_request.viewer,
+        page_request.identity.token,
+        page_request.now_ms,
+    )

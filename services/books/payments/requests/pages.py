@@ -102,12 +102,12 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
         transfer = _build_payment(
             terms, request, account, amount_minor, payment_id, page_request.now_ms
         )
+        approval_page = await render_approval_if_required(
+            page_request, transfer, "/pay", request=request
+        )
     except (Refused, ValueError) as error:
         message = getattr(error, "detail", "The form data is invalid.")
         return await _render_request_page(page_request, text, message, payer)
-    approval_page = await render_approval_if_required(
-        page_request, transfer, "/pay", request=request
-    )
     if approval_page is not None:
         return approval_page
     form_input = PaymentFormInput(
