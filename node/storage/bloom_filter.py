@@ -37,18 +37,20 @@ class TableKeyFilter:
     Call `find_missing_keys` on any thread and all other methods on the writer thread.
     """
 
-    __slots__ = ("_added", "_bits", "_cursor", "_deleted", "_next_bits", "table")
+    __slots__ = ("_added", "_bits", "_cursor", "_deleted", "_next_bits", "_size_bytes", "table")
 
-    def __init__(self, table: bytes) -> None:
-        """Create a filter for the table whose one-letter key prefix is `table`."""
-        self.table = table
+    def __init__(self, table: bytes, size_bytes: int = FILTER_BYTES) -> None:
+        """Create a filter for the table whose one-letter key prefix is `table`. Its size must be a
+        power of two.
+        """
+        self.table, self._size_bytes = table, size_bytes
         self._bits: bytearray | None = None
         """The active filter, or None until all existing keys have been loaded."""
         self._start_rebuild()
 
     def _start_rebuild(self) -> None:
         """Start building a new filter. The old one stays active until the new one is complete."""
-        self._next_bits: bytearray | None = bytearray(FILTER_BYTES)
+        self._next_bits: bytearray | None = bytearray(self._size_bytes)
         self._cursor: bytes | None = self.table
         """The last existing key that was loaded, or None when loading is complete."""
         self._added = self._deleted = 0

@@ -23,7 +23,7 @@ import plyvel
 
 from tallystick.common.atomic_files import sync_folder
 from tallystick.common.errors import OperationalError
-from tallystick.node.storage.bloom_filter import TableKeyFilter
+from tallystick.node.storage.bloom_filter import FILTER_BYTES, TableKeyFilter
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.page_files import PageFiles
 from tallystick.node.storage.resident_table import chunk_rows
@@ -74,6 +74,7 @@ class LevelStore(StagingStore):
         create: bool = True,
         held: FolderLock | None = None,
         filtered_table: bytes = b"",
+        filter_bytes: int = FILTER_BYTES,
         durable: bool = True,
     ) -> None:
         """Open or create the database in the `ledger` subfolder of the data folder, and lock the
@@ -92,7 +93,7 @@ class LevelStore(StagingStore):
         self._owns_lock = held is None
         self._durable = durable
         super().__init__()
-        self._filter = TableKeyFilter(filtered_table) if filtered_table else None
+        self._filter = TableKeyFilter(filtered_table, filter_bytes) if filtered_table else None
         self._export_lock = threading.Lock()
         self._closed = False
         try:
@@ -183,6 +184,17 @@ class LevelStore(StagingStore):
                         put(key, value)
         except (plyvel.Error, OSError) as error:
             raise OperationalError(f"the database cannot write: {_format_error(error)}") from error
+
+    def load_filter_keys(self) -> bool:
+        """Load some existing keys into the Bloom filter, and return whether it was incomplete.
+
+        Every write does the same, so only a store that is rarely written needs this. Call it on the
+        writer thread.
+        """
+        if self._filter is None or self._filter.cursor is None:
+            return False
+        self._update_filter(self._filter, {})
+        return True
 
     def _update_filter(self, key_filter: TableKeyFilter, pairs: Pairs) -> None:
         """Update the Bloom filter with the keys that a write adds and deletes. While the filter is

@@ -106,7 +106,7 @@ class IdKeeper:
                 await asyncio.wait_for(self._stopping.wait(), pause_s)
 
     async def run_step(self, store: IdStore) -> bool:
-        """Re-encrypt, expire or backfill some entries, and return whether there was any such work.
+        """Re-encrypt, expire, backfill or load some entries, and return whether any needed it.
 
         Raises `OperationalError` if no source has the next missing ids.
         """
@@ -118,7 +118,7 @@ class IdKeeper:
         span = store.find_span(self._ledger.first - 1)
         if span.first == 1 or span.since_ms < cutoff_ms:
             self._archived_blocks = None
-            return False
+            return await asyncio.to_thread(store.load_filter_keys)
         first = 1 + max((lower.last for lower in store.spans if lower.last < span.first), default=0)
         query = RangeQuery(first, span.first - 1)
         self._learn_epochs()

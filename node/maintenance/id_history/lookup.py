@@ -1,6 +1,7 @@
 """Answers which ids an account has used, from the ledger and from the id history."""
 
 import asyncio
+from collections.abc import Sequence
 from typing import Final
 
 import structlog
@@ -58,18 +59,15 @@ class IdLookup:
             return store.find_span(ledger.first - 1) if store else Span(ledger.first, 0)
 
         time_ms, span = ledger.time_ms, find_span()
-        uses = []
-        for count, payment_id in enumerate(query.ids, start=1):
-            key = query.account + payment_id
-            # The pruner stores an id before it deletes the row, so this order cannot miss one.
-            if row := ledger.rows.get(schema.TAKEN + key):
-                uses.append((payment_id, IdUse(*schema.unpack_position(row, 32))))
-            elif store and (use := store.find_use(key)):
-                uses.append((payment_id, use))
-            if count % IDS_PER_ITERATION == 0:
+        uses: list[tuple[bytes, IdUse]] = []
+        for start in range(0, len(query.ids), IDS_PER_ITERATION):
+            if start:
                 span = max(span, find_span())
                 await asyncio.sleep(0)
                 span = max(span, find_span())
+            uses += self._find_uses(
+                query.account, query.ids[start : start + IDS_PER_ITERATION], store
+            )
         span = max(span, find_span())  # claim only what was stored throughout the lookup
         is_complete = (
             span.first == 1
@@ -77,6 +75,17 @@ class IdLookup:
             or (store is not None and store.find_opening_height(query.account) >= span.first)
         )
         return IdStatement(time_ms, span.first, is_complete, tuple(uses))
+
+    def _find_uses(
+        self, account: bytes, ids: Sequence[bytes], store: IdStore | None
+    ) -> list[tuple[bytes, IdUse]]:
+        keys = [account + payment_id for payment_id in ids]
+        # The pruner stores an id before it deletes the row, so this order cannot miss one.
+        rows = ((key, self._ledger.rows.get(schema.TAKEN + key)) for key in keys)
+        uses = {key: IdUse(*schema.unpack_position(row, 32)) for key, row in rows if row}
+        if store is not None:
+            uses |= store.find_uses([key for key in keys if key not in uses])
+        return [(key[len(account) :], uses[key]) for key in keys if key in uses]
 
     async def collect_statements(
         self, query: IdQuery, statement: IdStatement, now_ms: int, *, relays: bool

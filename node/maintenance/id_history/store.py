@@ -44,10 +44,17 @@ RANGE_BYTES_MAX: Final = 512 * 1024
 """Size of the entries that are served or expired in one step, unless a single block has more."""
 WRITE_BUFFER_BYTES: Final = 16 * 1024 * 1024
 """Size of the memtable, about 100,000 ids."""
+FILTER_SIZES: Final = tuple(megabytes << 20 for megabytes in (16, 32, 64, 128))
+"""The sizes of the in-memory Bloom filter. LevelDB compacts a file after a few hundred lookups have
+missed in it, even if its own filter answered them, so lookups of new ids must rarely reach it.
+"""
+DISK_BYTES_PER_FILTER_BYTE: Final = 32
+"""Gives about 40 bits per id, so that one lookup in 40 reaches LevelDB."""
 UNKNOWN_MS: Final = 2**63 - 1
 
 _PAGE: Final = schema.BLOCK
 """An encrypted store keeps the keys of this table in order."""
+_INDEX: Final = b"i"
 _SPANS_KEY: Final = b"m/spans"
 _IDENTITY_KEY: Final = b"m/identity"
 _FORMAT: Final = b"tallystick-ids/1"
@@ -75,7 +82,9 @@ class IdStore:
         folder = data_folder / IDS_FOLDER
         if has_database_files(folder / "ledger") and has_keyring(folder) != bool(keys):
             raise OperationalError(f"only one of the ledger and {folder} is encrypted")
-        self._database = LevelStore(folder, WRITE_BUFFER_BYTES)
+        self._database = LevelStore(
+            folder, WRITE_BUFFER_BYTES, filtered_table=_INDEX, filter_bytes=_size_filter(folder)
+        )
         self.rows = add_encryption(self._database, folder, keys)
         self.write_lock = threading.Lock()
         self._identity = _FORMAT + genesis_hash
@@ -95,6 +104,18 @@ class IdStore:
         """Return the span that includes `height`, or else an empty one that starts above it."""
         spans = (span for span in self.spans if span.first <= height <= span.last)
         return next(spans, Span(height + 1, height))
+
+    def load_filter_keys(self) -> bool:
+        """Load some ids into the Bloom filter, and return whether it was incomplete."""
+        with self.write_lock:
+            return self._database.load_filter_keys()
+
+    def find_uses(self, keys: Iterable[bytes]) -> dict[bytes, IdUse]:
+        """Apply `find_use` to many ids, most of which are new, and omit the unused ones."""
+        keys_by_index = {_index_key(key): key for key in keys}
+        for index_key in self.rows.find_missing_keys(set(keys_by_index)):
+            del keys_by_index[index_key]
+        return {key: use for key in keys_by_index.values() if (use := self.find_use(key))}
 
     def find_use(self, key: bytes) -> IdUse | None:
         """Return the latest stored use of an id. `key` is the account, followed by the id."""
@@ -226,6 +247,15 @@ def open_id_store(data_folder: Path, keys: Keys, genesis_hash: bytes) -> IdStore
         return None
 
 
+def _size_filter(folder: Path) -> int:
+    try:
+        disk_bytes = sum(path.stat().st_size for path in folder.glob("ledger/*.ldb"))
+    except OSError:  # opening the database reports the cause
+        disk_bytes = 0
+    sizes = (size for size in FILTER_SIZES if size * DISK_BYTES_PER_FILTER_BYTE >= disk_bytes)
+    return next(sizes, FILTER_SIZES[-1])
+
+
 def _page_key(height: int, number: int) -> bytes:
     return schema.height_key(_PAGE, height << 16 | number)
 
@@ -235,7 +265,7 @@ def _parse_height(page_key: bytes) -> int:
 
 
 def _index_key(name: bytes) -> bytes:
-    return b"i" + sha256(name).digest()[:16]
+    return _INDEX + sha256(name).digest()[:16]
 
 
 def _list_names(entry: Entry) -> tuple[bytes, ...]:

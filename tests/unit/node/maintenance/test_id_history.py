@@ -180,6 +180,25 @@ def test_expiry_shortens_the_span_and_keeps_a_reused_id(store):
     assert store.find_use(ACCOUNT + ID).height == 8
 
 
+@pytest.mark.parametrize("keys", [[KEY], []])
+def test_filter_hides_no_id_while_it_loads_and_then_answers_for_new_ids(
+    tmp_path, monkeypatch, keys
+):
+    monkeypatch.setattr("tallystick.node.storage.bloom_filter.KEYS_PER_WRITE_MAX", 2)
+    ids = [bytes([number]) * 32 for number in range(100)]
+    names = [ACCOUNT + id_ for id_ in ids]
+    with closing(IdStore(tmp_path, keys, b"genesis")) as store:
+        store.add_range(EntryRange(1, 9, tuple(build_block(n, id_=ids[n]) for n in range(1, 10))))
+    with closing(IdStore(tmp_path, keys, b"genesis")) as store:
+        store.add_range(EntryRange(10, 10, (build_block(10, id_=ids[10]),)))
+        assert store.load_filter_keys()
+        while store.load_filter_keys():
+            assert list(store.find_uses(names)) == names[1:11]
+        store.find_use = Mock(wraps=store.find_use)
+        assert list(store.find_uses(names)) == names[1:11]
+        assert store.find_use.call_count < 15
+
+
 def test_largest_block_is_served_whole_in_one_message(store):
     large = replace(build_block(5), entries=build_block(5).entries * BLOCK_OUTCOMES_MAX)
     store.add_range(EntryRange(1, 9, (build_block(2), large, build_block(7))))
