@@ -29,7 +29,7 @@ from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.fraud.config import SCORE_VALIDITY_MS
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.scorer import ScoredPayment
-from tallystick.services.fraud.screening.screener import ScreeningResult
+from tallystick.services.fraud.screening.decision import ScreeningResult
 from tallystick.wallet.core.approvals import Signer, sign_transaction
 from tallystick.wallet.core.hold_builder import build_attest_transaction
 from tallystick.wallet.core.tx_builder import Terms

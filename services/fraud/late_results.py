@@ -94,7 +94,9 @@ class LateResults:
             return False
         unassessed, with_hits = await books.run_query(self._select_unassessed, bank, digests)
         payments = [payment for payment in unassessed if payment.digest not in with_hits]
-        requests = [describe_pending_payment(bank, payment) for payment in payments]
+        requests = [
+            describe_pending_payment(bank, payment)._replace(is_late=True) for payment in payments
+        ]
         results = await self._screener.screen(requests, now_ms, math.inf)
         if any(version.bank == bank for version in self._screener.attempted_versions):
             clear_digests = {digest for digest, result in results.items() if not result.is_hit}

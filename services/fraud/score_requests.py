@@ -51,8 +51,9 @@ from tallystick.services.fraud.requested_payments import (
     select_limit_holds,
 )
 from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
+from tallystick.services.fraud.screening.decision import ScreeningResult
 from tallystick.services.fraud.screening.party_names import CertifiedName
-from tallystick.services.fraud.screening.screener import Screener, ScreeningResult
+from tallystick.services.fraud.screening.screener import Screener
 from tallystick.wallet.core.payee_credential import PayeeCredential
 
 TIME_BUDGET_S: Final = 0.035

@@ -5,6 +5,7 @@ A bank's root account or settlement account serves many people, so it identifies
 directory entries apply to a payment only if its message names their IBAN or account number.
 """
 
+import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -13,6 +14,7 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection, func, select
 
 from tallystick.services.books.compliance.screening.hits import (
+    ANY_ACCOUNT,
     BlockedPayment,
     ScreenedParty,
     list_uncleared_hits,
@@ -51,6 +53,8 @@ class PaymentToScreen(NamedTuple):
     amount_minor: int
     is_incoming: bool = False
     """Whether `bank` is the payee's instead, and screens the message before it is delivered."""
+    is_late: bool = False
+    """Whether the ledger has held it for lack of a result."""
 
     @property
     def request_key(self) -> bytes:
@@ -107,8 +111,15 @@ def read_payment_parties(
         snapshot, vault, bank, identifiers, holders, reuse or EntryReuse({})
     )
     # Removing or renaming a directory entry must not lift a hit that nobody has cleared.
-    for hit in list_uncleared_hits(connection, vault, bank, accounts):
-        parties_by_identifier[ledger_account_identifier(hit.party.account or b"")].append(hit.party)
+    frozen: dict[str, ScreenedParty] = {}
+    for hit in list_uncleared_hits(connection, vault, bank, {*accounts, ANY_ACCOUNT}):
+        if hit.party.account is None:
+            frozen |= dict.fromkeys(map(_strip_branch, hit.party.identifiers), hit.party)
+        else:
+            parties_by_identifier[ledger_account_identifier(hit.party.account)].append(hit.party)
+    for identifier in identifiers if frozen else ():
+        if customer := frozen.get(_strip_branch(identifier)):
+            parties_by_identifier[identifier].append(customer)
     results = []
     for key, payment in zip(keys, payments, strict=True):
         message_parties = request_parties.get(key, ())
@@ -124,6 +135,11 @@ def read_payment_parties(
         unique_parties = dict.fromkeys([*directory_parties, *message_parties])
         results.append(list(unique_parties))
     return results
+
+
+def _strip_branch(identifier: str) -> str:
+    """Return an account number's identifier with the head office's BIC, and any other unchanged."""
+    return re.sub(r"^(number:\w{8})\w{3}/", r"\1/", identifier)
 
 
 def _find_directory_parties(

@@ -24,6 +24,7 @@ from tallystick.services.books.compliance.screening.hits import (
     load_hits_for_people,
 )
 from tallystick.services.books.compliance.screening.requests import (
+    attempt_request_key,
     discard_clear_results,
     inbound_message_key,
     split_request_key,
@@ -57,6 +58,13 @@ class Finding(NamedTuple):
     """The request of an outgoing gateway payment, which may not be signed yet."""
 
     @property
+    def attempt(self) -> str:
+        """The id of a payment that was rejected or awaits approval, in hex, or else ""."""
+        key = self.request_key or b""
+        payer, payment_id = split_request_key(key)
+        return payment_id.hex() if key == attempt_request_key(payer, payment_id) else ""
+
+    @property
     def position(self) -> int | None:
         """The position of the payment, if it was on the ledger when it was screened."""
         return (
@@ -72,6 +80,14 @@ def read_finding_state(connection: Connection, vault: Vault, finding: Finding) -
     if any(hit.state == "confirmed" for hit in uncleared):
         return "confirmed"
     return "open" if uncleared or unreviewed else "cleared"
+
+
+def read_party_states(
+    connection: Connection, vault: Vault, findings: Sequence[Finding]
+) -> dict[ScreenedParty, HitState]:
+    """Return the `read_finding_state` of each party in one bank's findings."""
+    by_party = {finding.party: finding for finding in findings}
+    return {party: read_finding_state(connection, vault, by_party[party]) for party in by_party}
 
 
 def record_findings(
@@ -92,7 +108,7 @@ def record_findings(
                 link_account(connection, vault, hit, finding.party.account)
         # An existing hit raises another alert only for a payment.
         is_payment = finding.payment is not None or finding.position is not None
-        hits_to_alert = list(uncleared_hits) if is_payment else []
+        hits_to_alert = list(uncleared_hits) if is_payment or finding.attempt else []
         if new_matches:
             new_hit = add_hit(connection, vault, finding.bank, finding.party, new_matches, now_ms)
             hits_to_alert.append(new_hit)
@@ -168,10 +184,12 @@ def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
         side = AlertSide.INCOMING
     elif payment:
         side = AlertSide.OUTGOING
+    elif finding.attempt:
+        reasons.insert(0, f"The gateway received payment {finding.attempt}, and has not paid it.")
     return NewAlert(
         AlertSource.SANCTIONS,
         finding.bank,
-        key=f"{hit.id.hex()} {payment.digest.hex() if payment else position}",
+        key=f"{hit.id.hex()} {payment.digest.hex() if payment else finding.attempt or position}",
         title=", ".join(dict.fromkeys(match.list_name for match in hit.matches)),
         raised_ms=now_ms,
         account=finding.account,
@@ -181,7 +199,7 @@ def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
         details=AlertDetails(
             tuple(reasons),
             tuple((label, text) for label, text in facts if text),
-            party.name or party.identifiers[0],
+            party.display_name,
             hit.id.hex(),
         ),
         subject_marks=party.marks,

@@ -15,6 +15,7 @@ from sqlalchemy import Connection, Select, Table, bindparam, exists, select, upd
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.compliance.screening import requests as screening_requests
 from tallystick.services.books.compliance.screening.hits import (
+    ANY_ACCOUNT,
     BlockedPayment,
     Hit,
     ScreenedParty,
@@ -41,7 +42,17 @@ from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.db.changes import Topic, change_rows
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
-from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.fraud.screening.decision import (
+    Evidence,
+    collect_evidence,
+    decide_payment,
+    is_clear,
+)
+from tallystick.services.fraud.screening.hit_alerts import (
+    Finding,
+    read_party_states,
+    record_findings,
+)
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.screener import Screener
 
@@ -97,16 +108,15 @@ class IncomingScreening:
             return False
         parties = list(map(lists.expand_free_text_parties, parties))
         await lists.prefetch_matches(*(party for group in parties for party in group))
-        findings: dict[bytes, list[Finding]] = defaultdict(list)
-        for request, request_parties in zip(requests, parties, strict=True):
-            for party in request_parties:
-                if matches := lists.find_matches(party):
-                    findings[request.key].append(Finding(bank, party, matches, request.account))
+        evidence = {
+            request.key: collect_evidence(lists, request_parties, request.is_readable)
+            for request, request_parties in zip(requests, parties, strict=True)
+        }
         credits_by_key: dict[bytes, _Credit] = {}
-        if matched := [request for request in requests if request.key in findings]:
+        if matched := [request for request in requests if evidence[request.key].matches]:
             credits_by_key = await self._books.run_query(_find_credits, matched, self._clock_ms())
-        write = self._books.database.write_durably if findings else self._books.database.write
-        await write(self._store_results, lists.digest, requests, hit_ids, findings, credits_by_key)
+        write = self._books.database.write_durably if matched else self._books.database.write
+        await write(self._store_results, lists.digest, requests, hit_ids, evidence, credits_by_key)
         return len(requests) >= PAGE_SIZE
 
     def _read_page(
@@ -135,7 +145,7 @@ class IncomingScreening:
         lists_digest: bytes,
         requests: Sequence[ScreeningRequest],
         hit_ids: set[bytes],
-        findings: dict[bytes, list[Finding]],
+        evidence: dict[bytes, Evidence],
         credits_by_key: dict[bytes, _Credit],
     ) -> None:
         """Record the hits of the settled payments, and mark the others' messages as clear. Store
@@ -150,6 +160,13 @@ class IncomingScreening:
         undelivered_keys = set(connection.scalars(_LOCK_KEYS, {"keys": keys}))
         if _find_account_hit_ids(connection, requests) - hit_ids:
             return
+        findings = {
+            request.key: [
+                Finding(request.bank, party, matches, request.account)
+                for party, matches in evidence[request.key].matches.items()
+            ]
+            for request in requests
+        }
         for key, credit in credits_by_key.items():
             statement = update(REQUESTS).filter_by(key=key)
             statement = statement.values(position=credit.position, until_ms=FOREVER_MS)
@@ -161,13 +178,17 @@ class IncomingScreening:
         stopped = find_stopped_payments(connection, requests[0].bank, payment_ids)
         requests_by_result: dict[bool, list[ScreeningRequest]] = defaultdict(list)
         for request in requests:
-            if (payment := stopped.get(split_request_key(request.key))) is not None:
-                is_clear = request.key in undelivered_keys and _confirm_release(connection, payment)
-            else:
-                is_clear = request.key not in findings or request.key in credits_by_key
-            requests_by_result[is_clear].append(request)
-        for is_clear, group in requests_by_result.items():
-            result = {"is_screened": True, "lists": lists_digest, "is_clear": is_clear}
+            key, payment = request.key, stopped.get(split_request_key(request.key))
+            settled_findings = findings[key] if payment or key in credits_by_key else []
+            states = read_party_states(connection, self._screener.vault, settled_findings)
+            # The gateway checks that the lists are current when it delivers the message.
+            may_deliver = is_clear(decide_payment(evidence[key], states, are_lists_current=True))
+            if payment is not None:
+                is_undelivered = key in undelivered_keys
+                may_deliver = is_undelivered and _confirm_release(connection, payment, may_deliver)
+            requests_by_result[may_deliver].append(request)
+        for may_deliver, group in requests_by_result.items():
+            result = {"is_screened": True, "lists": lists_digest, "is_clear": may_deliver}
             keys, commitments = [item.key for item in group], [item.commitment for item in group]
             parameters = result | {"keys": keys, "commitments": commitments}
             change_rows(connection, Topic.SCREENED, _STORE_RESULT, parameters)
@@ -203,16 +224,16 @@ def _find_account_hit_ids(
 ) -> set[bytes]:
     accounts = {split_request_key(request.key)[0] for request in requests}
     accounts.update(request.account for request in requests)
-    return find_uncleared_hit_ids(connection, requests[0].bank, accounts)
+    return find_uncleared_hit_ids(connection, requests[0].bank, {*accounts, ANY_ACCOUNT})
 
 
-def _confirm_release(connection: Connection, payment: StoppedPayment) -> bool:
+def _confirm_release(connection: Connection, payment: StoppedPayment, may_deliver: bool) -> bool:
     """Return whether an undelivered payment is released. Hold it again if a hit that had been
-    cleared is now confirmed.
+    cleared no longer is.
     """
     if payment.state != "released":
         return False
-    if "confirmed" not in load_payment_hit_states(connection, payment).values():
+    if may_deliver and "confirmed" not in load_payment_hit_states(connection, payment).values():
         return True
     update_payment(connection, payment, state="held", due_ms=0)
     return False

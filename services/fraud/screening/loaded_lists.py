@@ -9,6 +9,8 @@ from typing import Final, NamedTuple
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.compliance.screening.hits import (
+    FREEZE_MATCH,
+    FROZEN_CUSTOMER,
     REMITTANCE_TEXT,
     ListMatch,
     ScreenedParty,
@@ -92,6 +94,8 @@ class LoadedLists:
 
     def find_matches(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
         """Return the entries that match a party's identifiers, location or name, best first."""
+        if party.role == FROZEN_CUSTOMER:
+            return (FREEZE_MATCH,)
         key = self._cache_key(party)
         if (name_matches := self._results.get(key)) is None:
             name_matches = self._search_name(party)

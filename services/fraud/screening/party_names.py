@@ -9,10 +9,13 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection
 
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.compliance.screening import requests as screening_requests
 from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.requests import (
+    LOST_NAMES,
     ScreeningRequest,
+    list_gateway_accounts,
     outgoing_request_key,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -46,9 +49,11 @@ class PaymentParties(NamedTuple):
 
     parties: list[ScreenedParty]
     is_complete: bool
-    """Whether every party that needs a name has one, and no name was lost to an erasure."""
+    """Whether every party that needs a name has one, and its message is not missing."""
     request: ScreeningRequest | None = None
     """The credential's name, if it must be kept so that a pending payment can be rescreened."""
+    lacks_message: bool = False
+    """Whether the names in its message are lost, erased or not stored yet."""
 
 
 def read_named_parties(
@@ -72,12 +77,13 @@ def read_named_parties(
     )
     keys = [payment.request_key for payment in payments]
     stored = screening_requests.load_requests(snapshot.connection, vault, keys)
-    unreadable_keys = {request.key for request in stored if not request.is_readable}
+    message_keys = {request.key for request in stored if _has_message(request)}
+    lacking_keys = _find_missing_messages(snapshot, payments, stored, holder_by_account)
     all_parties = read_payment_parties(snapshot, vault, bank, payments, holders, reuse, stored)
     results = []
     for payment, stored_parties in zip(payments, all_parties, strict=True):
         # A message names the customers behind the banks' accounts, and the banks themselves.
-        has_message = any(party.account is None for party in stored_parties)
+        has_message = payment.request_key in message_keys
         named_accounts = {party.account for party in stored_parties}
         parties = [party for party in stored_parties if party.role != KNOWN_CLEAR]
         request = None
@@ -94,7 +100,8 @@ def read_named_parties(
             if party not in parties:
                 parties.append(party)
                 request = _build_request(payment, party, certified_name.keep_until_ms)
-        is_complete = payment.request_key not in unreadable_keys
+        lacks_message = payment.request_key in lacking_keys
+        is_complete = not lacks_message
         for account in (*payment.counterparties, payment.payer):
             if has_message or account in named_accounts:
                 continue
@@ -105,8 +112,36 @@ def read_named_parties(
                     parties.append(ScreenedParty(holder.bank_name, BANK_ROLE))
             elif requires_name:
                 is_complete = False
-        results.append(PaymentParties(parties, is_complete, request))
+        results.append(PaymentParties(parties, is_complete, request, lacks_message))
     return results
+
+
+def _has_message(request: ScreeningRequest) -> bool:
+    return request.is_readable and {party.role for party in request.parties} != {CREDENTIAL_ROLE}
+
+
+def _find_missing_messages(
+    snapshot: ReadSnapshot,
+    payments: Sequence[PaymentToScreen],
+    stored: Sequence[ScreeningRequest],
+    holders: Mapping[bytes, AccountHolder],
+) -> set[bytes]:
+    """Return the request keys of the payments that need the names in a message, and lack them.
+
+    The gateway derives every id from a UETR, so any other id marks a payment as the bank's own.
+    """
+    keys = {item.key for item in stored if not item.is_readable or LOST_NAMES in item.parties}
+    message_keys = {request.key for request in stored if _has_message(request)}
+    unnamed = [
+        item for item in payments if item.request_key not in message_keys and parse_uetr_id(item.id)
+    ]
+    gateway_accounts = list_gateway_accounts(snapshot.connection) if unnamed else set()
+    for payment in unnamed:
+        # A restored store may be older than the gateway, or than its move to this account.
+        may_be_gateway = payment.is_late and holders[payment.payer].is_shared
+        if may_be_gateway or payment.payer in gateway_accounts:
+            keys.add(payment.request_key)
+    return keys
 
 
 def store_certified_names(

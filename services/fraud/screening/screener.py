@@ -10,14 +10,13 @@ import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 import structlog
 from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.screening.hits import HitState
 from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     compute_lists_digest,
@@ -25,9 +24,15 @@ from tallystick.services.books.compliance.screening.lists import (
 )
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.screening.bank_parties import EntryReuse, PaymentToScreen
+from tallystick.services.fraud.screening.decision import (
+    Evidence,
+    ScreeningResult,
+    collect_evidence,
+    decide_payment,
+)
 from tallystick.services.fraud.screening.hit_alerts import (
     Finding,
-    read_finding_state,
+    read_party_states,
     record_findings,
 )
 from tallystick.services.fraud.screening.list_activation import ListActivation
@@ -49,16 +54,6 @@ RECORDING_WAIT_S: Final = 1.0
 log = structlog.get_logger("fraud")
 
 
-class ScreeningResult(NamedTuple):
-    """The result for one payment."""
-
-    is_hit: bool
-    lists: bytes
-    """The digest of the lists that were used."""
-    is_possible_match: bool = False
-    """Whether there is a hit, and no reviewer has confirmed it."""
-
-
 class Screener:
     """Holds every bank's lists in force, and screens the banks' payments against them."""
 
@@ -76,7 +71,7 @@ class Screener:
         self.status = ScreeningStatus()
         self.activation = ListActivation(books)
         self._threshold = threshold
-        self._required_names = require_payer_name, require_payee_name
+        self.required_names = require_payer_name, require_payee_name
         self._loading = asyncio.Lock()
         self._unrecorded: list[tuple[Finding, int]] = []
         self.attempted_versions: Sequence[ListVersion] = []
@@ -252,7 +247,7 @@ class Screener:
             snapshot: ReadSnapshot,
         ) -> tuple[list[PaymentParties], list[ListVersion]]:
             parties = read_named_parties(
-                snapshot, self.vault, payments, certified_names, *self._required_names, reuse
+                snapshot, self.vault, payments, certified_names, *self.required_names, reuse
             )
             return parties, list_versions(snapshot.connection, bank)
 
@@ -262,20 +257,14 @@ class Screener:
         ]
         if requests:
             await self.books.database.write_durably(store_certified_names, self.vault, requests)
-        findings: list[Finding] = []
-        results: dict[bytes, ScreeningResult] = {}
+        collected: dict[PaymentToScreen, Evidence] = {}
         is_current = lists.is_current(active_versions)
         for payment, payment_parties in zip(payments, parties, strict=True):
-            findings += [
-                Finding(bank, party, matches, payment.payer, payment.to_blocked(now_ms))
-                for party in lists.expand_free_text_parties(payment_parties.parties)
-                if (matches := lists.find_matches(party))
-            ]
+            expanded = lists.expand_free_text_parties(payment_parties.parties)
+            collected[payment] = collect_evidence(lists, expanded, payment_parties.is_complete)
             if not payment_parties.is_complete:
                 self.status.unnamed_payments += 1
-            elif is_current:
-                results[payment.digest] = ScreeningResult(is_hit=False, lists=lists.digest)
-            else:
+            elif not is_current:
                 failed.add(payment.digest)
             if time.monotonic() > deadline_s:
                 break
@@ -283,36 +272,30 @@ class Screener:
             for entry_id, (account, party) in reuse.decrypted.items():
                 if not lists.find_matches(party):
                     lists.clear_entries.put(entry_id, account)
-        if findings:
-            await self._add_hits(results, findings, lists, now_ms)
-        return results
+        return await self._decide_payments(collected, is_current, now_ms)
 
-    async def _add_hits(
-        self,
-        results: dict[bytes, ScreeningResult],
-        findings: Sequence[Finding],
-        lists: LoadedLists,
-        now_ms: int,
-    ) -> None:
-        """Report a hit for each payment with an uncleared finding, and queue the finding."""
+    async def _decide_payments(
+        self, collected: Mapping[PaymentToScreen, Evidence], is_current: bool, now_ms: int
+    ) -> dict[bytes, ScreeningResult]:
+        """Return the results by digest, and queue the findings that are not cleared."""
+        findings = list_findings(collected, now_ms)
+        read = self.books.database.read
+        states = await read(read_party_states, self.vault, findings) if findings else {}
+        if can_record := len(self._unrecorded) < UNRECORDED_MAX:
+            uncleared = (finding for finding in findings if states[finding.party] != "cleared")
+            self._unrecorded += [(finding, now_ms) for finding in uncleared]
+        return {
+            payment.digest: result
+            for payment, evidence in collected.items()
+            if (result := decide_payment(evidence, states, is_current))
+            and (can_record or not result.is_hit)
+        }
 
-        def read_states(connection: Connection) -> list[HitState]:
-            return [read_finding_state(connection, self.vault, finding) for finding in findings]
 
-        states = await self.books.database.read(read_states)
-        can_record = len(self._unrecorded) < UNRECORDED_MAX
-        for finding, state in zip(findings, states, strict=True):
-            if state == "cleared" or finding.payment is None:
-                continue
-            old_result = results.pop(finding.payment.digest, None)
-            if can_record:
-                was_confirmed = (
-                    old_result is not None
-                    and old_result.is_hit
-                    and not old_result.is_possible_match
-                )
-                is_confirmed = state == "confirmed" or was_confirmed
-                results[finding.payment.digest] = ScreeningResult(
-                    is_hit=True, lists=lists.digest, is_possible_match=not is_confirmed
-                )
-                self._unrecorded.append((finding, now_ms))
+def list_findings(collected: Mapping[PaymentToScreen, Evidence], now_ms: int) -> list[Finding]:
+    """Return a finding for each matching party of these outgoing payments."""
+    return [
+        Finding(payment.bank, party, matches, payment.payer, payment.to_blocked(now_ms))
+        for payment, evidence in collected.items()
+        for party, matches in evidence.matches.items()
+    ]

@@ -49,6 +49,12 @@ NextStep = Literal["review", "release", "seize"]
 ID_BYTES: Final = 16
 REMITTANCE_TEXT: Final = "remittance text"
 """The role of a message's free text in a screening request, and of a name that was found in it."""
+FROZEN_CUSTOMER: Final = "frozen customer"
+"""The role in a hit that records a freeze (`cases.customer_freezes`). The party's `identifiers` are
+the marks of all the customer's accounts.
+"""
+ANY_ACCOUNT: Final = b""
+"""The `account` column of such a hit, by which it is read with the hits on a batch's accounts."""
 
 RESCREEN_MESSAGES: Final = (
     update(REQUESTS)
@@ -133,6 +139,11 @@ class ListMatch(Struct, frozen=True):
     def key(self) -> tuple[str, bytes]:
         """Identifies this version of the entry."""
         return self.list_name, self.fingerprint
+
+
+FREEZE_MATCH: Final = ListMatch(
+    "frozen customers", "freeze", b"", "Frozen by your bank", 100, ("the account is frozen",), ()
+)
 
 
 class Hit(NamedTuple):
@@ -282,7 +293,8 @@ def add_hit(
         party=party,
         matches=tuple(matches),
     )
-    row = {"id": hit.id, "bank": bank, "account": party.account, "found_ms": now_ms}
+    account = ANY_ACCOUNT if party.role == FROZEN_CUSTOMER else party.account
+    row = {"id": hit.id, "bank": bank, "account": account, "found_ms": now_ms}
     connection.execute(insert(HITS), row | {"state": hit.state} | _encrypt_hit(vault, hit))
     announce(connection, Topic.RECORDS)
     return hit

@@ -8,7 +8,18 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from sqlalchemy import Connection, Select, bindparam, delete, insert, select, update
+from sqlalchemy import (
+    Connection,
+    Select,
+    bindparam,
+    column,
+    delete,
+    insert,
+    select,
+    table,
+    union,
+    update,
+)
 
 from tallystick.services.books.compliance.screening.hits import RESCREEN_MESSAGES, ScreenedParty
 from tallystick.services.books.compliance.screening.tables import REQUESTS
@@ -22,9 +33,14 @@ DELETED_MAX: Final = 5_000
 """Maximum number of expired requests that one transaction deletes."""
 FOREVER_MS: Final = 2**62
 """The expiry of a request whose payment has settled and is not delivered yet."""
+LOST_NAMES: Final = ScreenedParty("", "lost names")
+"""Stands for the parties of a returned payment whose message the gateway does not have."""
 _INBOUND: Final = b"i"
 _PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
 _BY_KEYS: Final = select(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
+_GATEWAY_ACCOUNTS: Final = union(
+    *(select(table(name, column("account"))) for name in ("iso_gateway", "iso_former_accounts"))
+)
 _INSERT: Final = insert(REQUESTS)
 _DELETE: Final = delete(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
 _ANY_UNSCREENED: Final = (
@@ -51,6 +67,18 @@ class ScreeningRequest(NamedTuple):
 def outgoing_request_key(payer: bytes, payment_id: bytes) -> bytes:
     """Return the key of the request for a payment that is about to be submitted."""
     return payer + payment_id
+
+
+def attempt_request_key(payer: bytes, payment_id: bytes) -> bytes:
+    """Return the key of the request for a message that is rejected or awaits approval. Its names
+    are no evidence about a payment with that id, which another message may have instructed.
+    """
+    return payer + payment_id + b"a"
+
+
+def list_gateway_accounts(connection: Connection) -> set[bytes]:
+    """Return the accounts from which this store's gateway pays, or has paid."""
+    return set(connection.scalars(_GATEWAY_ACCOUNTS))
 
 
 def incoming_request_key(position: int) -> bytes:
