@@ -255,6 +255,20 @@ class Vault:
 
         return self.keys.read(read)
 
+    def list_own_identifiers(self, person: bytes) -> list[str]:
+        """Return the identifiers of exactly this id, without those of the person's other ids."""
+        cipher = self.cipher_for_identifiers
+        pairs = self.keys.read(
+            lambda keys: persons.fetch_identifiers_by_person(keys, cipher, [person])
+        )
+        return [identifier for _, identifier in pairs]
+
+    def find_own_ids(self, marks: Iterable[str]) -> list[bytes]:
+        """Return the id of each of these unique identifiers that is known, in order."""
+        cipher, mark_sets = self.cipher_for_identifiers, [[mark] for mark in marks]
+        ids = self.keys.read(lambda keys: persons.find_person_ids(keys, cipher, mark_sets))
+        return list(filter(None, ids))
+
     def get_user_names(self, people: Collection[PersonId]) -> dict[bytes, str]:
         """Return the user name (the subject of their access token) for each of these person ids,
         omitting users who have been erased.
