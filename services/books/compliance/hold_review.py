@@ -120,8 +120,10 @@ async def prepare_decision(page_request: PageRequest) -> web.StreamResponse:
         return await _render_case(page_request, error.detail, 400, account_text)
     if draft is None:
         return redirect(f"/waiting/{case.digest.hex()}")
+    await page_request.load_account_names([draft.account, case.payment.payer.account])
     return page_request.render_page(
         "decide_sign.html",
+        signer=draft.account,
         case=case,
         verdict=form["verdict"],
         fraud=fraud_choice,

@@ -14,7 +14,6 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
@@ -25,6 +24,7 @@ from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_int
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.approvals import build_signed_transaction
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.payments.approval_pages import ERROR_STATUSES
 from tallystick.services.books.payments.approvals import batches
 from tallystick.services.books.payments.approvals.actions import REASON_MAX
@@ -93,7 +93,8 @@ async def review_file(page_request: PageRequest) -> web.StreamResponse:
     actions = build_actions(page_request)
     terms = await load_network_terms(page_request)
     try:
-        payer = parse_account(form.get("payer", ""))
+        payer = await resolve_account(page_request, form.get("payer", ""))
+        await page_request.load_account_names([payer])
         content, zone = await asyncio.to_thread(upload.file.read), page_request.pages.zone
         file = await page_request.run_query(
             _parse_file, content, terms, payer, form.get("sheet", "").strip(), zone
@@ -293,6 +294,7 @@ async def _render_batch(
     start = parse_int_param(page_request.query_parameter("start") or "0", "start")
     waiting = [view for view in views if view.state is ApprovalState.WAITING]
     counted = [view.stored.transaction for view in waiting or views]
+    await page_request.load_account_names([counted[0].account])
     pseudonym = await build_actions(page_request).get_pseudonym()
     unsigned = [
         view
@@ -324,6 +326,7 @@ async def _render_upload_form(
     page_request: PageRequest, form: dict[str, str], errors: Sequence[str] = ()
 ) -> web.Response:
     as_of, accounts, _ = await page_request.run_query(load_payment_form_options)
+    await page_request.load_account_names(known.account for known in accounts)
     return page_request.render_page(
         "batch_upload.html",
         as_of,

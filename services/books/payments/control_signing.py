@@ -6,11 +6,13 @@ build the transactions. The ledger enforces who may sign.
 
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final, TypeAlias
 
 import structlog
 from aiohttp import web
 
+from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, ManageQueue, Resolve, Restrict, Seize
@@ -19,6 +21,7 @@ from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.payments.form import SUBMITTER
 from tallystick.services.books.payments.signed_actions import can_submit_transactions
 from tallystick.services.books.queries.bank_accounts import derive_root_account
+from tallystick.services.books.queries.payee_names import find_own_accounts
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
@@ -30,6 +33,8 @@ from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import WalletError
 
 Control: TypeAlias = Restrict | Attest | Seize | ManageQueue | Resolve
+Fact: TypeAlias = tuple[str, str | bytes]
+"""A label, with a text or with an account that is shown by its loaded name."""
 
 VALID_MS: Final = 600_000
 _BACK_URL_PATTERN: Final = re.compile(
@@ -68,6 +73,8 @@ async def fetch_reviewers(page_request: PageRequest, bank: int, root: bytes) -> 
         log.warning("cannot read the appointed reviewers", error=str(error) or "timeout")
         return ()
     await page_request.load_account_names(appointed)
+    own_accounts = (await page_request.run_query(find_own_accounts)).intersection(appointed)
+    page_request.template_values["own_account"] = min(own_accounts, default=None)
     return (root, *(reviewer for reviewer in appointed if reviewer != root))
 
 
@@ -76,6 +83,9 @@ async def read_bank_form(page_request: PageRequest) -> dict[str, str]:
     form = await read_submit_form(page_request)
     if not can_sign(page_request):
         raise Refused(RejectReason.FORBIDDEN, "Only a bank's own staff can sign this transaction.")
+    with suppress(Refused):  # the signing page names the signer
+        signer = parse_account(form.get("signer") or form.get("account", ""))
+        await page_request.load_account_names([signer])
     return form
 
 
@@ -83,7 +93,7 @@ def render_sign_page(
     page_request: PageRequest,
     draft: Control,
     title: str,
-    facts: Sequence[tuple[str, str]],
+    facts: Sequence[Fact],
     back_url: str,
 ) -> web.Response:
     """Render the page on which the user checks and signs `draft`, then returns to `back_url`."""

@@ -39,6 +39,7 @@ from tallystick.services.books.database.view_models import (
     Party,
 )
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.account_fields import resolve_account, resolve_party
 from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.duplicate_check import (
     can_derive_retry_id,
@@ -49,9 +50,9 @@ from tallystick.services.books.payments.duplicate_check import (
 )
 from tallystick.services.books.payments.instructions import list_issued_assets
 from tallystick.services.books.payments.queue_option import build_queued_payment
-from tallystick.services.books.people.payee_directory import resolve_payee
-from tallystick.services.books.queries.account_lookup import list_accounts
+from tallystick.services.books.queries.account_lookup import list_accounts, load_accounts
 from tallystick.services.books.queries.active_limits import list_asset_codes
+from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.queries.payments import get_payment
 from tallystick.services.books.web.amount_input import normalize_typed_amount
@@ -176,12 +177,16 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
     form_input = entered = PaymentFormInput(
         *(form_data.get(name, "").strip() for name in PaymentFormInput.__slots__)
     )
+    if "edit" in form_data:
+        return await _render_payment_form(page_request, entered, occasion=entered.occasion)
+    page_request.template_values["entered"] = form_data
     terms = page_request.terms.with_assets(await page_request.run_query(list_asset_codes))
     try:
         payee = None
-        if form_input.payee:
-            payee = await page_request.run_query(resolve_payee, form_input.payee)
-            form_input = replace(form_input, payee=payee.account.hex())
+        if entered.payer and entered.payee:
+            payer = await resolve_account(page_request, entered.payer)
+            payee = await resolve_party(page_request, entered.payee)
+            form_input = replace(entered, payer=payer.hex(), payee=payee.account.hex())
         transfer = _build_transfer(terms, form_input, page_request.now_ms)
         payment_id, reference, existing_payment = await page_request.run_query(
             _find_duplicate, transfer, form_input
@@ -211,7 +216,7 @@ async def prepare_payment(page_request: PageRequest) -> web.StreamResponse:
     if approval_page is not None:
         return approval_page
     form_input = replace(form_input, id=reference)
-    return render_signing_page(page_request, terms, form_input, draft, payee=payee)
+    return await render_signing_page(page_request, terms, form_input, draft, payee=payee)
 
 
 async def _render_refusal(
@@ -226,7 +231,7 @@ def redirect_to_duplicate(place: LedgerPosition) -> web.Response:
     return redirect(payment_page_url(place, before=True))
 
 
-def render_signing_page(
+async def render_signing_page(
     page_request: PageRequest,
     terms: Terms,
     form_input: PaymentFormInput,
@@ -240,8 +245,10 @@ def render_signing_page(
     knows about the payee.
     """
     signed_values = _to_form_input(terms, transfer)
+    await page_request.load_account_names([transfer.account])
     return page_request.render_page(
         "sign.html",
+        payer=transfer.account,
         wish=form_input,
         asked=payment_request,
         payee=payee,
@@ -431,10 +438,13 @@ def load_payment_form_options(
 ) -> tuple[AsOf, tuple[IndexedAccount, ...], tuple[str, ...]]:
     """Return the accounts and assets to offer in the payment form.
 
-    If the user has more than `PAYER_OPTIONS_MAX` accounts, return only the first, as the default
-    for a text field.
+    The first is the default: the bank's settlement account, for which its staff sign. If the user
+    has more than `PAYER_OPTIONS_MAX` accounts, return only that one, for a text field.
     """
     accounts = list_accounts(snapshot, viewer, limit=PAYER_OPTIONS_MAX + 1)
+    bank = viewer.staff_bank
+    if bank is not None and (settlement := get_settlement_accounts(snapshot).get(bank)):
+        accounts = tuple(dict.fromkeys((*load_accounts(snapshot, [settlement]), *accounts)))
     if len(accounts) > PAYER_OPTIONS_MAX:
         accounts = accounts[:1]
     return snapshot.as_of, accounts, list_asset_codes(snapshot)

@@ -15,6 +15,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf, Balance, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, redirect_to_duplicate
 from tallystick.services.books.payments.instructions import get_issuing_account, list_issued_assets
@@ -46,11 +47,14 @@ async def show_issuance_form(page_request: PageRequest) -> web.StreamResponse:
 async def prepare_issuance(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page, or redirect to the issuance if this form has already made it."""
     form = await read_submit_form(page_request)
+    if "edit" in form:
+        return await _render_issuance_form(page_request, form)
+    page_request.template_values["entered"] = form
     terms = await load_network_terms(page_request)
     try:
         asset = await _parse_issued_asset(page_request, form)
         account = parse_account(form.get("account", "").strip())
-        creditor = parse_account(form.get("creditor", "").strip())
+        creditor = await resolve_account(page_request, form.get("creditor", ""))
         amount = normalize_typed_amount(
             form.get("amount", "").strip(), asset, terms.decimals(asset)
         )
@@ -98,6 +102,9 @@ async def show_redemption_form(page_request: PageRequest) -> web.StreamResponse:
 async def prepare_redemption(page_request: PageRequest) -> web.StreamResponse:
     """Render the signing page, or redirect to the redemption if this form has already made it."""
     form = await read_submit_form(page_request)
+    if "edit" in form:
+        return await _render_redemption_form(page_request, form)
+    page_request.template_values["entered"] = form
     terms = await load_network_terms(page_request)
     try:
         asset = await _parse_issued_asset(page_request, form)

@@ -18,7 +18,10 @@ from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import IndexedPayment
-from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
+from tallystick.services.books.payments.approvals.preparation import (
+    name_accounts,
+    render_approval_if_required,
+)
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key, payment_page_url
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VALID_MS
 from tallystick.services.books.queries.active_limits import list_asset_codes
@@ -30,6 +33,7 @@ from tallystick.services.books.web.browser_signatures import (
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core import instruction_builder as build
+from tallystick.wallet.core.approval_terms import list_named_accounts
 from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected, Settled
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import OutcomeUnknown, WalletError
@@ -103,6 +107,8 @@ async def render_signing_page(
     """
     if (approval_page := await render_approval_if_required(page_request, draft, back)) is not None:
         return approval_page
+    names = await page_request.run_query(name_accounts, list_named_accounts(draft))
+    page_request.template_values["account_names"].update(names)
     return page_request.render_page(
         "action_sign.html",
         as_of=None,

@@ -62,7 +62,7 @@ def list_accounts(
     """
     limit = max(1, min(limit, ACCOUNTS_MAX))
     if viewer.is_customer:
-        accounts = _load_accounts(snapshot, viewer.accounts)
+        accounts = load_accounts(snapshot, viewer.accounts)
         if after is not None:
             accounts = [account for account in accounts if account.account > after]
         return tuple(accounts[:limit])
@@ -74,7 +74,7 @@ def list_accounts(
     ]
     first_serial = 0
     if after is not None:
-        cursor_matches = _load_accounts(snapshot, (after,))
+        cursor_matches = load_accounts(snapshot, (after,))
         if not cursor_matches:
             return ()
         cursor_account = cursor_matches[0]
@@ -89,16 +89,14 @@ def list_accounts(
         account_ids = [
             account_id(chain, ParticipantId(bank), account_serial) for account_serial in serials
         ]
-        accounts += sorted(
-            _load_accounts(snapshot, account_ids), key=lambda account: account.serial
-        )
+        accounts += sorted(load_accounts(snapshot, account_ids), key=lambda account: account.serial)
         first_serial = 0
         if len(accounts) >= limit:
             break
     return tuple(accounts)
 
 
-def _load_accounts(snapshot: ReadSnapshot, account_ids: Iterable[bytes]) -> list[IndexedAccount]:
+def load_accounts(snapshot: ReadSnapshot, account_ids: Iterable[bytes]) -> list[IndexedAccount]:
     """Return the accounts among `account_ids` that exist, sorted by id."""
     columns = snapshot.tables.accounts.c
     rows = snapshot.connection.execute(

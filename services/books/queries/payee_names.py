@@ -4,21 +4,26 @@ Streams, webhooks and API responses never include names, because data that has l
 service cannot be erased.
 """
 
+import re
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Party
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.database.visibility import Viewer, get_user_name
 from tallystick.services.books.queries.bank_accounts import (
+    derive_root_account,
     get_role_holders,
     get_settlement_accounts,
+    list_blocked_funds_accounts,
 )
 from tallystick.services.personal_data.payee_directory import find_entries, find_payee_names
 from tallystick.services.personal_data.payee_entry import parse_payee_query
 
 K = TypeVar("K")
+
+BLOCKED_FUNDS: Final = "Blocked funds"
 
 
 def with_payee_names(snapshot: ReadSnapshot) -> ReadSnapshot:
@@ -52,7 +57,7 @@ def load_account_names(
     snapshot: ReadSnapshot, viewer: Viewer, accounts: Iterable[bytes]
 ) -> dict[bytes, str]:
     """Return what to call those accounts that are in the viewer's directory, such as customers and
-    reviewers, that hold a role at the viewer's bank, or that are settlement accounts.
+    reviewers, that are the viewer's bank's own, or that are settlement accounts.
     """
     parties = {account: Party(account, None, "") for account in accounts}
     named_parties = attach_payee_names(snapshot, viewer, parties)
@@ -61,6 +66,10 @@ def load_account_names(
         for role, holder in get_role_holders(snapshot, viewer.staff_bank).items():
             if holder in parties:
                 names.setdefault(holder, role.replace("-", " ").capitalize())
+        for account in parties.keys() & list_blocked_funds_accounts(snapshot, viewer):
+            names[account] = BLOCKED_FUNDS
+        for account in parties.keys() & {derive_root_account(snapshot.genesis, viewer.staff_bank)}:
+            names[account] = "Bank\N{RIGHT SINGLE QUOTATION MARK}s own account"
     settlement_accounts = parties.keys() & get_settlement_accounts(snapshot).values()
     return names | dict.fromkeys(settlement_accounts, "Settlement account")
 
@@ -73,3 +82,15 @@ def find_payee_accounts(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Ma
     matches = find_entries(snapshot.connection, snapshot.vault, bank, marks, ended=True)
     payees = [entry.payee for entries in matches.values() for entry in entries]
     return {payee.account: payee.name for payee in payees}
+
+
+def find_own_accounts(snapshot: ReadSnapshot, viewer: Viewer) -> set[bytes]:
+    """Return the accounts that the directory lists under the user's name, as it does a reviewer's.
+
+    `olga.berg@bank.example` also stands for Olga Berg. The result grants nothing.
+    """
+    name = get_user_name(viewer)
+    spellings = {name, re.sub("[._-]", " ", name.partition("@")[0])}
+    return {
+        account for text in spellings for account in find_payee_accounts(snapshot, viewer, text)
+    }

@@ -37,6 +37,7 @@ from tallystick.services.books.queries.account_lookup import get_limit_usage
 from tallystick.services.books.queries.bank_accounts import (
     derive_root_account,
     get_settlement_accounts,
+    list_blocked_funds_accounts,
 )
 from tallystick.services.books.queries.bank_history import BankState, load_bank_history
 from tallystick.services.books.queries.bank_positions import list_bank_positions
@@ -53,6 +54,7 @@ from tallystick.services.books.queries.name_lookup import (
     parties_by_number,
     require_readable_account,
 )
+from tallystick.services.books.queries.payee_names import BLOCKED_FUNDS
 from tallystick.services.books.queries.payments import get_payment, list_payments
 from tallystick.services.books.queries.periods import resolve_period, snapshot_as_of
 from tallystick.services.books.queries.rejection_advice import Advice
@@ -218,7 +220,7 @@ def load_treasury_data(
     snapshot = snapshot_as_of(latest_snapshot, day.to_ms)
     roles = _name_accounts(snapshot, viewer, subject)
     party = _load_party(snapshot, viewer, next(iter(roles)))
-    is_banks_own = roles[party.account] != _CUSTOMER_ACCOUNT
+    is_banks_own = roles[party.account] not in (_CUSTOMER_ACCOUNT, BLOCKED_FUNDS)
     asset_days = [
         asset_day
         for account in roles
@@ -257,7 +259,10 @@ def _name_accounts(
     roles = {root: "Bank’s own account"}
     if settlement_account != root:
         roles = {settlement_account: "Settlement account", root: "Root account"}
-    return roles if isinstance(subject, int) else {subject: roles.get(subject, _CUSTOMER_ACCOUNT)}
+    if isinstance(subject, int):
+        return roles
+    roles = dict.fromkeys(list_blocked_funds_accounts(snapshot, viewer), BLOCKED_FUNDS) | roles
+    return {subject: roles.get(subject, _CUSTOMER_ACCOUNT)}
 
 
 def _group_by_asset(

@@ -6,7 +6,7 @@ Pages are declared with `page_table`.
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar
+from typing import Any, Concatenate, Final, ParamSpec, TypeAlias, TypeVar
 from urllib.parse import urlencode
 
 import structlog
@@ -67,7 +67,7 @@ class WebDependencies:
 WEB_DEPENDENCIES: Final[web.AppKey[WebDependencies]] = web.AppKey(
     "shared_by_pages", WebDependencies
 )
-_ACCOUNT_NAMES: Final[web.RequestKey[dict[bytes, str]]] = web.RequestKey("account_names", dict)
+_TEMPLATE_VALUES: Final[web.RequestKey[dict[str, Any]]] = web.RequestKey("template_values", dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +86,21 @@ class PageRequest:
     @property
     def books(self) -> Books:
         return self.pages.books
+
+    @property
+    def template_values(self) -> dict[str, Any]:
+        """The values that whichever page answers this request can read.
+
+        `own_account` is the user's reviewer account, once the reviewers are loaded. `entered` has
+        the fields that a signing page's Back button returns to their form.
+        """
+        defaults: dict[str, Any] = {"account_names": {}, "own_account": None, "entered": None}
+        return self.request.setdefault(_TEMPLATE_VALUES, defaults)
+
+    @property
+    def own_account(self) -> bytes | None:
+        account: bytes | None = self.template_values["own_account"]
+        return account
 
     @property
     def path_account(self) -> AccountId:
@@ -200,7 +215,7 @@ class PageRequest:
     async def load_account_names(self, accounts: Iterable[bytes]) -> None:
         """Add these accounts' names to `account_names`, which every template can read."""
         names = await self.run_query(load_account_names, tuple(accounts))
-        self.request.setdefault(_ACCOUNT_NAMES, {}).update(names)
+        self.template_values["account_names"].update(names)
 
     def render_page(
         self, template: str, as_of: AsOf | None = None, status: int = 200, **values: object
@@ -212,7 +227,7 @@ class PageRequest:
             {} if is_today else {"poll": None}
         )
         values["gaps"] = self.books.gaps
-        values["account_names"] = self.request.get(_ACCOUNT_NAMES, {})
+        values = self.template_values | values
         return self.pages.renderer.render_page(
             self.request, template, self.now_ms, self.identity, as_of, status, **values
         )

@@ -29,6 +29,7 @@ from tallystick.services.books.compliance.cases.views import CaseFile
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.payments import control_signing
 from tallystick.services.books.people.payee_directory import resolve_payee
+from tallystick.services.books.queries.bank_accounts import list_blocked_funds_accounts
 from tallystick.services.books.queries.limit_findings import make_amount_formatter
 from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.web.page_table import PageTable
@@ -73,6 +74,7 @@ async def handle_blocked_amount_form(page_request: PageRequest) -> web.StreamRes
         if form.get("asset") in (None, amount.blocked.asset.code)
     )
     blocked_amount, plan = next(selected_amounts, (None, None))
+    await _name_accounts(page_request, referenced_amounts)
     action = form.get("action")
     case_number = case.summary.number
     expected_step = "release" if action == "release" else "seize"
@@ -100,7 +102,8 @@ async def _parse_seizure_accounts(
     page_request: PageRequest, form: Mapping[str, str]
 ) -> SeizureAccounts:
     sender, cosigner = (parse_account(form.get(name, "")) for name in ("signer", "cosigner"))
-    creditor = await page_request.run_query(resolve_payee, form.get("creditor", "").strip())
+    text = form.get("other_creditor", "").strip() or form.get("creditor", "").strip()
+    creditor = await page_request.run_query(resolve_payee, text)
     return SeizureAccounts(sender, cosigner, creditor.account)
 
 
@@ -128,7 +131,7 @@ def _render_release_page(
     )
     title = f"Release {' and '.join(amount_texts)}"
     effect = "The customer can spend the amount again. The declined payment is not repeated."
-    facts = ("Account", first_amount.account.hex()), ("Effect", effect)
+    facts = ("Account", first_amount.account), ("Effect", effect)
     return control_signing.render_sign_page(
         page_request, draft, title, facts, _page_path(case_number)
     )
@@ -140,9 +143,9 @@ def _render_seizure_page(
     """Render the signing page for the signature that a seizure still lacks."""
     seizure = plan.transaction
     amount_text = make_amount_formatter(blocked_amount.asset)(seizure.amount_minor)
-    facts = [("From", seizure.holder.hex()), ("To blocked account", seizure.creditor.hex())]
+    facts: list[control_signing.Fact] = [("From", seizure.holder), ("To", seizure.creditor)]
     if plan.is_endorsed:
-        facts.append(("Endorsed by", seizure.cosigner.hex()))
+        facts.append(("Endorsed by", seizure.cosigner))
         return control_signing.render_sign_page(
             page_request, seizure, f"Seize {amount_text}", facts, _page_path(case_number)
         )
@@ -172,16 +175,28 @@ async def _render_amounts_page(
         lambda snapshot: _load_case_blocked_amounts(with_payee_names(snapshot), page_request),
     )
     await page_request.record_view(_page_path(case.summary.number))
+    blocked_accounts = await page_request.run_query(list_blocked_funds_accounts)
+    await _name_accounts(page_request, amounts, *blocked_accounts)
     return page_request.render_page(
         "blocked_amounts.html",
         case.as_of,
         400 if error_message else 200,
         case=case,
         amounts=amounts,
+        blocked_accounts=blocked_accounts,
         signers=await control_signing.list_signers(page_request),
         fault=error_message,
         typed=form_values or {},
     )
+
+
+async def _name_accounts(
+    page_request: PageRequest, amounts: Sequence[_AmountWithPlan], *others: bytes
+) -> None:
+    accounts = [*others, *(amount.blocked.account for amount in amounts)]
+    for seizure in (amount.plan.transaction for amount in amounts if amount.plan):
+        accounts += seizure.account, seizure.cosigner, seizure.creditor
+    await page_request.load_account_names(accounts)
 
 
 def _load_case_blocked_amounts(

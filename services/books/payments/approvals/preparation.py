@@ -4,6 +4,7 @@ Each form calls `render_approval_if_required` before it renders its own signing 
 """
 
 from collections.abc import Collection
+from dataclasses import replace
 
 import structlog
 from aiohttp import web
@@ -17,7 +18,7 @@ from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, ApprovalActions
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
-from tallystick.services.books.queries.payee_names import attach_payee_names
+from tallystick.services.books.queries.payee_names import load_account_names
 from tallystick.services.books.queries.payments import get_payment_legs
 from tallystick.services.books.web.browser_signatures import build_signing_template_values
 from tallystick.services.books.web.formatting import Zone
@@ -102,8 +103,11 @@ def name_accounts(
     """Return the name of each account's bank, with that of its holder if the viewer knows it."""
     terms = Terms.of(snapshot.genesis)
     parties = load_parties_by_account(snapshot, accounts)
-    named_parties = attach_payee_names(snapshot, viewer, parties)
-    return {party.account: _format_party(party, terms) for party in named_parties.values()}
+    names = load_account_names(snapshot, viewer, accounts)
+    return {
+        account: _format_party(replace(party, name=names.get(account, "")), terms)
+        for account, party in parties.items()
+    }
 
 
 def _describe_target_payment(

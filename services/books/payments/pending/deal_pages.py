@@ -19,6 +19,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.payments.account_fields import resolve_party
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key
 from tallystick.services.books.payments.form import (
     ATTEMPTS_MAX,
@@ -34,7 +35,6 @@ from tallystick.services.books.payments.signed_actions import (
     load_network_terms,
     render_signing_page,
 )
-from tallystick.services.books.people.payee_directory import resolve_payee
 from tallystick.services.books.queries.pending import (
     PendingPayment,
     PendingQuery,
@@ -253,8 +253,8 @@ async def _parse_deal_form(
             continue
         try:
             amount = normalize_typed_amount(amount, asset, terms.decimals(terms.known_asset(asset)))
-            debtor = await page_request.run_query(resolve_payee, payer)
-            creditor = await page_request.run_query(resolve_payee, payee)
+            debtor = await resolve_party(page_request, payer)
+            creditor = await resolve_party(page_request, payee)
             legs.append((AccountId(debtor.account), AccountId(creditor.account), amount, asset))
         except Refused as error:
             raise Refused(error.reason, f"Leg {index + 1}: {error.detail}") from None

@@ -14,12 +14,12 @@ from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NO_ACCOUNT, Instruction, Transfer
+from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key
 from tallystick.services.books.payments.form import (
@@ -82,7 +82,7 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
         terms = await load_network_terms(page_request)
         displayed_request = await _parse_request(page_request, terms, text)
         request = displayed_request.request
-        account = parse_account(payer)
+        account = await resolve_account(page_request, payer)
         amount_minor = amount_to_pay(
             request, _parse_amount(terms, form, request.asset), terms.exponents
         )
@@ -113,7 +113,7 @@ async def prepare_request_payment(page_request: PageRequest) -> web.StreamRespon
     form_input = PaymentFormInput(
         payer, request.payee.hex(), amount, request.asset, occasion=nonce.hex()
     )
-    return render_signing_page(page_request, terms, form_input, transfer, displayed_request)
+    return await render_signing_page(page_request, terms, form_input, transfer, displayed_request)
 
 
 def _build_payment(

@@ -24,6 +24,7 @@ from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.control_signing import (
     VALID_MS,
+    Fact,
     list_signers,
     read_bank_form,
     render_sign_page,
@@ -94,12 +95,15 @@ async def prepare_queue_action(page_request: PageRequest) -> web.StreamResponse:
     signer = parse_account(form.get("account", "").strip())
     draft = _build_queue_transaction(page_request, payment, action, signer)
     amount = f"{format_money(payment.amount_minor, payment.asset.exponent)} {payment.asset.code}"
-    details = [("Payment", f"{amount} to {payment.payee.bank}")]
-    if payment.reference:
-        details.append(("Reference", payment.reference))
+    await page_request.load_account_names([payment.payer.account, payment.payee.account])
+    details: list[Fact] = [("Payment", f"{amount} to {payment.payee.bank}")]
+    if message := payment.message:
+        details += [("Debtor", message.debtor.name), ("Creditor", message.creditor.name)]
+    if payment.label:
+        details.append(("Reference", payment.label))
     details += [
-        ("From", payment.payer.account.hex()),
-        ("To", payment.payee.account.hex()),
+        ("From", payment.payer.account),
+        ("To", payment.payee.account),
         ("Payment digest", payment.digest.hex()),
     ]
     return_url = f"/queue/{payment.digest.hex()}"

@@ -27,6 +27,7 @@ from tallystick.services.books.database.view_models import Asset, Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.pauses import load_pauses
 from tallystick.services.books.queries.bank_history import load_bank_history
+from tallystick.services.books.queries.business_dates import load_current_calendar
 from tallystick.services.books.queries.message_details import payment_key, read_messages
 from tallystick.services.books.queries.name_lookup import (
     load_assets_by_code,
@@ -82,6 +83,8 @@ class QueuedPayment:
     """The current priority, which can differ from the one that was signed."""
     earliest_ms: int | None
     settle_by_ms: int
+    expires_ms: int
+    """`settle_by_ms`, or the close of its business day if that ends it first."""
     waiting_for: WaitingFor
     reference: str | None
     is_paused: bool = False
@@ -217,8 +220,11 @@ def get_bank_queue(
     )
     paused_digests = find_paused_digests(snapshot, rows)
     causes = _iter_wait_causes(rows, funds, paused_digests, snapshot.as_of.time_ms)
+    calendar = load_current_calendar(snapshot, asset)
     payments = []
     for number, (row, waiting_for) in enumerate(zip(rows, causes, strict=True), start=1):
+        day = calendar.day_at(max(snapshot.as_of.time_ms, row.earliest_ms))
+        close_ms = day.close_ms if day and row.digest not in paused_digests else row.settle_by_ms
         payments.append(
             QueuedPayment(
                 number=number,
@@ -233,6 +239,7 @@ def get_bank_queue(
                 priority=Priority(row.priority),
                 earliest_ms=row.earliest_ms or None,
                 settle_by_ms=row.settle_by_ms,
+                expires_ms=min(row.settle_by_ms, close_ms),
                 waiting_for=waiting_for,
                 reference=references.get((row.payer, row.id)),
                 is_paused=row.digest in paused_digests,

@@ -114,6 +114,7 @@
   document.addEventListener("htmx:responseError", () => setStaleNotice(true));
   document.addEventListener("htmx:sendError", () => setStaleNotice(true));
   document.addEventListener("htmx:oobAfterSwap", drawAllCharts);
+  document.addEventListener("page-replaced", drawAllCharts);
   document.addEventListener("click", async (event) => {
     const button = event.target.closest("[data-copy]");
     if (!button) return;

@@ -1,4 +1,4 @@
-/* Decrypts a keystore file and signs with its key, inside the browser. Neither the file, the password nor the key is sent anywhere. */
+/* The Web Worker that decrypts a keystore file and signs with its key. No message returns the key, which ends with the worker. */
 
 import "./ethers.umd.min.js";
 
@@ -9,9 +9,12 @@ const FILE_BYTES_MAX = 64 * 1024;
 const SCRYPT_BYTES_MAX = 512 * 1024 * 1024;
 const SCRYPT_WORK_MAX = 2 ** 24;
 const PBKDF2_ROUNDS_MAX = 10_000_000;
-/* The page repaints after this many signatures. */
+/* Progress is reported after this many signatures. */
 const SIGNATURES_PER_STEP = 100;
 const NOT_A_KEYSTORE = "this file is not a keystore. Choose the file that “tallystick keys new” created.";
+
+const showStatus = (status) => postMessage({ status });
+let key;
 
 /* Returns the keystore as JSON text, whichever Unicode encoding an editor saved it in. */
 async function readKeystore(file) {
@@ -34,7 +37,7 @@ async function readKeystore(file) {
 }
 
 /* Systems encode an umlaut in different ways, so each Unicode form of the password is tried. */
-async function decryptKey(file, password, showStatus) {
+async function decryptKey(file, password) {
   const keystore = await readKeystore(file);
   const showProgress = (share) => showStatus(`Decrypting the keystore… ${Math.floor(100 * share)}%`);
   const forms = ["NFC", "NFD", "NFKC", "NFKD"].map((form) => password.normalize(form));
@@ -49,22 +52,25 @@ async function decryptKey(file, password, showStatus) {
   throw new Error("the password is wrong.");
 }
 
-/* Returns the signatures that a form asks for, separated by spaces: one for its typed data (EIP-712), or one for each of its digests. */
-export async function signWithKeystore(form, file, password, showStatus) {
-  const key = await decryptKey(file, password, showStatus);
-  if (!form.dataset.digests) {
-    const { domain, types, message } = JSON.parse(form.dataset.typed);
+/* Returns the signature of typed data (EIP-712), or those of several digests, separated by spaces. */
+function sign({ typed, digests }) {
+  if (!digests) {
+    const { domain, types, message } = JSON.parse(typed);
     delete types.EIP712Domain;
     return key.sign(TypedDataEncoder.hash(domain, types, message)).serialized;
   }
-  const digests = form.dataset.digests.split(" ");
-  const signatures = [];
-  for (const digest of digests) {
-    signatures.push(key.sign(`0x${digest}`).serialized);
-    if (signatures.length % SIGNATURES_PER_STEP === 0) {
-      showStatus(`Signing… ${signatures.length} of ${digests.length}`);
-      await new Promise((resolve) => setTimeout(resolve));
-    }
-  }
+  const signatures = digests.split(" ").map((digest, index, all) => {
+    if (index % SIGNATURES_PER_STEP === 0) showStatus(`Signing… ${index} of ${all.length}`);
+    return key.sign(`0x${digest}`).serialized;
+  });
   return signatures.join(" ");
 }
+
+addEventListener("message", async ({ data }) => {
+  try {
+    if (data.file) key = await decryptKey(data.file, data.password);
+    postMessage({ signature: data.file ? "" : sign(data) });
+  } catch (error) {
+    postMessage({ error: error.message });
+  }
+});

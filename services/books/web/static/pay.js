@@ -18,21 +18,24 @@
   /* These fields have no names and are outside the form, so the browser never submits them. */
   const fileInput = createElement("input", { id: "keystore", type: "file" });
   const passwordInput = createElement("input", { id: "keystore-password", type: "password", autocomplete: "off" });
+  const keepInput = createElement("input", { type: "checkbox" });
   const createField = (label, input) => createElement("div", {}, createElement("label", { htmlFor: input.id }, label), input);
   const keystoreFields = createElement(
     "details",
-    { open: !wallet },
+    { open: !wallet, className: "when-locked" },
     createElement("summary", {}, "Sign with a keystore file"),
     createElement(
       "div",
       { className: "form" },
       createField("Keystore file", fileInput),
       createField("Keystore password", passwordInput),
+      createElement("label", {}, keepInput, "Keep my key unlocked in this tab, until I sign nothing for five minutes"),
       createElement("p", { className: "small soft" }, "The file is decrypted in this browser. Neither it nor its password is uploaded."),
     ),
   );
-  form.before(keystoreFields);
+  form.before(keystoreFields, createElement("p", { className: "when-unlocked" }, "Your key is unlocked. Check the details, then confirm."));
   passwordInput.addEventListener("keydown", (event) => event.key === "Enter" && form.requestSubmit());
+  form.querySelector("button").disabled = false;
   showStatus("");
 
   /* Wallets sign only for their active chain. Switching fails with error 4902 if the wallet does not know this one. */
@@ -42,11 +45,13 @@
   }
 
   async function sign() {
+    const key = await import("/static/unlocked_key.js");
+    if (key.isUnlocked()) return key.sign(form.dataset, showStatus);
     const [file] = fileInput.files;
     if (file) {
       showStatus("Decrypting the keystore…");
-      const { signWithKeystore } = await import("/static/keystore.js");
-      return signWithKeystore(form, file, passwordInput.value, showStatus);
+      await key.unlock(file, passwordInput.value, showStatus);
+      return key.sign(form.dataset, showStatus).finally(() => keepInput.checked || key.lock());
     }
     if (!wallet) throw new Error(`choose your keystore file${form.dataset.command ? `, or use the command ${form.dataset.command}` : ""}.`);
     showStatus("Confirm the request in your wallet.");

@@ -8,7 +8,9 @@ OWN_FILES = {
     "controls.css",
     "keystore.js",
     "mark.svg",
+    "navigation.js",
     "notices.css",
     "pay.js",
     "queue.css",
+    "unlocked_key.js",
 }

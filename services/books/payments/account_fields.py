@@ -1,0 +1,49 @@
+"""Resolves what a user types for an account: its id, a name or IBAN, or the name of a bank."""
+
+from tallystick.network.wire.errors import Refused, bad_field_error
+from tallystick.network.wire.ids import AccountId
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.shard_access import is_foreign_bank
+from tallystick.services.books.database.view_models import Party
+from tallystick.services.books.people.payee_directory import resolve_payee
+from tallystick.services.books.queries.bank_accounts import (
+    derive_root_account,
+    get_settlement_accounts,
+)
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.personal_data.identifiers import fold_text
+
+
+async def resolve_account(page_request: PageRequest, text: str) -> AccountId:
+    """Return the account of `resolve_party`."""
+    return AccountId((await resolve_party(page_request, text)).account)
+
+
+async def resolve_party(page_request: PageRequest, text: str) -> Party:
+    """Return the one party that `text` names, or raise `Refused`.
+
+    For staff, a bank's name that is not in the directory stands for the bank's settlement account,
+    or for its root account if it has none.
+    """
+    books = page_request.books
+    try:
+        return await page_request.run_query(resolve_payee, text.strip())
+    except Refused:
+        banks = [
+            bank for bank in await books.load_banks() if fold_text(bank.name) == fold_text(text)
+        ]
+        if len(banks) != 1 or page_request.viewer.staff_bank is None:
+            raise
+    (bank,) = banks
+    account = await books.run_query(_find_bank_account, bank.id)
+    if account is None and books.settlement_lookup is not None:
+        account = (await books.settlement_lookup([bank.id])).get(bank.id)
+    if account is None:
+        raise bad_field_error(f"The settlement account of {bank.name} is not known. Enter its id.")
+    return Party(account, bank.id, bank.name)
+
+
+def _find_bank_account(snapshot: ReadSnapshot, bank: int) -> bytes | None:
+    if is_foreign_bank(snapshot, bank):
+        return None
+    return get_settlement_accounts(snapshot).get(bank, derive_root_account(snapshot.genesis, bank))
