@@ -164,6 +164,7 @@ class Wallet(
         books_instances = self.network.books_instances
         self.books = BooksClient(books_instances, self.endpoints, self.checker, self.terms)
         """The client for the books service."""
+        self.books.hits._load_signer = lambda: self.signer
         fetch_archived_outcome = self.books.outcome if books_instances else None
         self.reader = Reader(
             self.endpoints, self.checker, self.terms, now_ms, fetch_archived_outcome

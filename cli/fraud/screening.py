@@ -27,13 +27,18 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.fraud.config import FraudConfig, load_config
 from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
 from tallystick.services.fraud.screening.coverage import describe_coverage_gaps
-from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
+from tallystick.services.fraud.screening.embargoes import (
+    parse_countries,
+    read_embargoes,
+    replace_embargoes,
+)
 from tallystick.services.fraud.screening.list_import import (
     READERS,
     describe_future_date,
     import_list,
     remove_list,
 )
+from tallystick.services.fraud.screening.list_removals import describe_proposals
 
 T = TypeVar("T")
 
@@ -100,7 +105,8 @@ def import_(
             import_list, bank_id, list_name, parsed_list, unix_ms(), force=force
         )
         warnings = *parsed_list.warnings, describe_future_date(parsed_list, unix_ms())
-        return version, is_new, tuple(filter(None, warnings))
+        waiting = map(_strip_control_chars, await books.database.read(describe_proposals, bank_id))
+        return version, is_new, (*filter(None, warnings), *waiting)
 
     version, is_new, warnings = _run_for_bank(config, bank, store_list, "Nothing was imported.")
     warnings += _list_stale_warnings([version])
@@ -130,6 +136,8 @@ def embargo(
     async def update_embargoes(books: Books, bank_id: int, _: FraudConfig) -> list[str]:
         if countries:
             await books.database.write_durably(replace_embargoes, bank_id, countries, unix_ms())
+            if await books.database.read(read_embargoes, bank_id) != parse_countries(countries):
+                await _raise_unsigned(books, bank_id)
         return await books.database.read(read_embargoes, bank_id)
 
     codes = _run_for_bank(config, bank, update_embargoes)
@@ -148,10 +156,17 @@ def remove(
     """Deactivate a sanctions list. Existing hits against the list and their alerts are kept."""
 
     async def deactivate_list(books: Books, bank_id: int, _: FraudConfig) -> None:
-        await books.database.write_durably(remove_list, bank_id, name.strip().lower(), unix_ms())
+        list_name = name.strip().lower()
+        if not await books.database.write_durably(remove_list, bank_id, list_name, unix_ms()):
+            await _raise_unsigned(books, bank_id)
 
     _run_for_bank(config, bank, deactivate_list)
     print_result(as_json, {"removed": name}, f"{name} is no longer in force.")
+
+
+async def _raise_unsigned(books: Books, bank: int) -> None:
+    messages = await books.database.read(describe_proposals, bank)
+    raise OperationalError(_strip_control_chars(" ".join(messages)))
 
 
 @screening_app.command("status")

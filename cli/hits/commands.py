@@ -9,7 +9,7 @@ from typing import Annotated, Final
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.options import Json, Reader
+from tallystick.cli.wallet_support.options import Holder, Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
     escape_controls,
@@ -24,6 +24,8 @@ from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.text_checks import plain
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.approvals import Signer
+from tallystick.wallet.core.screening_statements import compute_change_id
 from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound, WalletError
 from tallystick.wallet.history.screening_hits import HitState, ScreeningHit, StoppedPayment
 
@@ -42,6 +44,7 @@ app = top_level_group("hits")
 
 Case = Annotated[int, typer.Argument(min=1, max=999_999_999, help="The case's number.")]
 Hit = Annotated[str, typer.Argument(help="The hit's id, as shown by `tallystick hits list`.")]
+ChangeId = Annotated[str, typer.Argument(help="The id that `tallystick hits changes` shows.")]
 Reason = Annotated[
     str, typer.Option("--reason", help="Your reason, which is kept in the case's history.")
 ]
@@ -126,14 +129,14 @@ def clear(
     *,
     reason: Reason,
     reverse: Reverse = False,
-    reader: Reader,
+    reader: Holder,
     json: Json = False,
 ) -> None:
     """Clear a sanctions hit as a false positive. The cleared party's payments proceed, including
     any blocked incoming payments.
 
     Requires an officer's personal token. If your bank requires dual approval, a second compliance
-    officer must also run the command.
+    officer must also run the command. With `four_eyes` in bank.toml, each signs with --keystore.
     """
     _decide_hit(reader, case, hit, "cleared", reason, reverse=reverse, json=json)
 
@@ -167,13 +170,13 @@ def return_(
     *,
     reason: Reason,
     payment: Reference = "",
-    reader: Reader,
+    reader: Holder,
     json: Json = False,
 ) -> None:
     """Return an incoming payment blocked by a confirmed sanctions hit. The payer is not told why.
 
     Requires an officer's personal token. If your bank requires dual approval, a second compliance
-    officer must also run the command.
+    officer must also run the command. With `four_eyes` in bank.toml, each signs with --keystore.
     """
     _decide_payment(reader, (case, hit, payment), reason, is_return=True, json=json)
 
@@ -185,15 +188,63 @@ def waive(
     *,
     reason: Reason,
     payment: Reference = "",
-    reader: Reader,
+    reader: Holder,
     json: Json = False,
 ) -> None:
     """Waive the requirement to block, reject or return a payment, so that its case can be closed.
 
     Requires an officer's personal token. If your bank requires dual approval, a second compliance
-    officer must also run the command.
+    officer must also run the command. With `four_eyes` in bank.toml, each signs with --keystore.
     """
     _decide_payment(reader, (case, hit, payment), reason, is_return=False, json=json)
+
+
+@app.command()
+def changes(*, reader: Reader, json: Json = False) -> None:
+    """List the changes of sanctions lists and screening settings that wait for signatures."""
+    waiting = reader.run(lambda wallet: wallet.books.hits.list_changes(), key=False)
+    lines = []
+    for change in waiting:
+        lines += [f"{change.id}  signed by {', '.join(change.signed_by) or 'no reviewer yet'}"]
+        lines += [f"  {text}" for text in (change.statement, *change.names)]
+    text = "\n".join(map(escape_controls, lines)) or "no change is waiting"
+    show_result(json, {"changes": waiting}, text)
+
+
+@app.command()
+def approve(change: ChangeId, *, holder: Holder, json: Json = False) -> None:
+    """Sign a change of screening with your reviewer's key. It needs two reviewers."""
+    _decide_change(holder, change, is_approval=True, json=json)
+
+
+@app.command()
+def decline(change: ChangeId, *, reader: Reader, json: Json = False) -> None:
+    """Decline a change of screening, and void the signature that it has."""
+    _decide_change(reader, change, is_approval=False, json=json)
+
+
+def _decide_change(options: WalletOptions, text: str, *, is_approval: bool, json: bool) -> None:
+    async def submit_decision(wallet: Wallet) -> bool:
+        for change in await wallet.books.hits.list_changes():
+            if compute_change_id(change.statement) == text.strip().lower():
+                typer.echo(escape_controls(change.statement), err=True)
+                wallet.signer = _load_reviewer_key(options) if is_approval else None
+                return await wallet.books.hits.decide_change(change, approve=is_approval)
+        raise NotFound(f"no change {text!r} is waiting", hint="Run `tallystick hits changes`.")
+
+    try:
+        is_waiting = options.run(submit_decision, key=False)
+    except DecisionUnknown as error:
+        exit_with_error(error, json, EXIT_NOT_FINAL)
+    state = "signed" if is_waiting else "approved" if is_approval else "declined"
+    next_step = "A second reviewer must sign too." if is_waiting else "Tell the operator."
+    show_result(json, {"state": state}, f"The change is {state}. {next_step}")
+
+
+def _load_reviewer_key(options: WalletOptions) -> Signer:
+    if not options.keystore:
+        raise BadFile("this decision must be signed", hint="Pass your own key with --keystore.")
+    return options.load_signer()
 
 
 def _decide_payment(
@@ -205,6 +256,7 @@ def _decide_payment(
     async def submit_decision(wallet: Wallet) -> StoppedPayment:
         hit = await _find_hit(wallet, case, hit_id)
         payment = _find_payment(hit, reference)
+        wallet.signer = _load_reviewer_key(reader) if hit.statements else None
         hits = wallet.books.hits
         await (hits.return_payment if is_return else hits.waive_step)(hit, payment, reason)
         try:
@@ -272,6 +324,7 @@ def _decide_hit(
                 hint="Nothing was changed. Pass --reverse to reverse that decision.",
             )
         if state == "cleared":
+            wallet.signer = _load_reviewer_key(reader) if target.statements else None
             await hits.clear(target, reason)
         else:
             await hits.confirm(target, reason, no_freeze_reason=no_freeze_reason)

@@ -113,6 +113,10 @@ class FraudConfig:
     """If true, a payment gets no screening result unless every payee is named in the directory, a
     message or a credential.
     """
+    screening_log: dict[str, str] = field(default_factory=dict)
+    """By bank number: the hash of an entry that its log of signed screening decisions must have.
+    `bank setup` maintains it.
+    """
 
     @property
     def settings_log(self) -> Path:

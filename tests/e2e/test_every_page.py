@@ -20,12 +20,18 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.middleware import PAGES
 from tallystick.services.books.compliance.controls.pages import USAGE
+from tallystick.services.books.compliance.screening.policy import Settings, Start
+from tallystick.services.books.compliance.screening.signed_log import (
+    append_entry,
+    read_policy,
+    request_change,
+)
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.fraud_tables import NOTICES
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
 from tallystick.services.books.web.templating import WEB_FOLDER
 from tallystick.wallet.errors import NotSent, OutcomeUnknown
-from tests.books.approvers import ANNA, BEN, ApprovingBank, LedgerNodes
+from tests.books.approvers import ANNA, BEN, ApprovingBank, LedgerNodes, key_signer
 from tests.books.fraud_alert_scenario import MODEL, REASONS
 from tests.books.ledgers import ALDER, CENTRAL, AccountHolder
 from tests.books.page_client import PagesHarness
@@ -288,6 +294,30 @@ def investigate(site: Site) -> None:
         user.open("/access-log", "access_log")
 
 
+def sign_screening_decisions(site: Site) -> None:
+    bank, harness = site.bank, site.bank.harness
+    case, _, _ = bank.hit(bank.customer(), "Mirela Tovarnik", 41_00)
+    reviewers = {"Anna": key_signer(ANNA).key, "Ben": key_signer(BEN).key}
+    write = harness.database.write_durably
+    harness.run(write(append_entry, ALDER, Start(reviewers, Settings(True), {}, {}, b"")))
+    harness.run(write(request_change, ALDER, Settings(four_eyes=False)))
+    token = harness.token("read:own submit compliance", ALDER, sub="anna.keller")
+    with site.visit_with_token(token, ANNA) as user:
+        user.open(case, "case_file")
+        user.tab.locator("form:has([value=clear_hit]) [name=text]").fill("Another birth date.")
+        user.press("Clear", "screening_sign")
+        user.sees("Mirela Tovarnik")
+        user.choose_keystore(ANNA)
+        user.press("Sign and submit", "case_file")
+        user.sees("has approved clearing")
+    for person in (ANNA, BEN):
+        with site.visit_with_token(token, person) as user:
+            user.open("/cases", "cases")
+            user.press("Approve", "screening_sign")
+            user.press("Sign and submit", "cases")
+    assert not harness.run(harness.database.read(read_policy, ALDER)).is_enforced
+
+
 def review_fraud_alert(site: Site) -> None:
     harness, place = site.bank.harness, site.bank.scenario.places["split"]
     alert = {"position": place.position, "bank": ALDER, "score": 9_100, "is_high": True}
@@ -381,6 +411,7 @@ TOURS = (
     review_held_payment,
     restrict_account,
     investigate,
+    sign_screening_decisions,
     review_fraud_alert,
     approve,
     meet_errors,

@@ -4,13 +4,17 @@ It uses the case routes of the books service, which check the permissions, requi
 decision and write the access log.
 """
 
-from typing import Final, Literal, TypeVar
+from collections.abc import Callable
+from typing import Final, Literal, TypeVar, cast
 from urllib.parse import urlencode
 
 import msgspec
 from msgspec import Struct
 
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Transaction
+from tallystick.wallet.core.approvals import Signer, sign_and_verify
+from tallystick.wallet.core.screening_statements import compute_statement_digest, describe_action
 from tallystick.wallet.errors import (
     BadFile,
     DecisionUnknown,
@@ -103,6 +107,22 @@ class ScreeningHit(Struct, frozen=True):
     freeze_refusal: str | None = None
     """The reason code with which the ledger last rejected the freeze or its lifting."""
     payments: tuple[StoppedPayment, ...] = ()
+    statements: tuple[str, ...] = ()
+    """The texts to sign for the case's decisions, if the bank requires signatures."""
+
+
+class ScreeningChange(Struct, frozen=True):
+    """A change that weakens screening, and waits for two reviewers' signatures."""
+
+    id: str
+    statement: str
+    signed_by: tuple[str, ...]
+    names: tuple[str, ...]
+    """Every listed name and identifier that the change removes or alters."""
+
+
+class _Changes(Struct, frozen=True):
+    changes: list[ScreeningChange]
 
 
 class _Hit(Struct, frozen=True):
@@ -139,6 +159,7 @@ class _Case(Struct, frozen=True):
     history: tuple[_Event, ...] = ()
     hits: tuple[_Hit, ...] = ()
     stopped_payments: tuple[StoppedPayment, ...] = ()
+    statements: tuple[str, ...] = ()
 
 
 class _CasePage(Struct, frozen=True):
@@ -154,11 +175,13 @@ class ScreeningHits:
     """The hits of the token's bank, available as `wallet.books.hits`.
 
     The token needs the scopes `compliance` and `read:own`. The access log records each case that
-    is read, and each decision.
+    is read, and each decision. If the bank requires signatures, the wallet's key signs each
+    clearance, return and waiver, and a wallet without a key raises `BadFile`.
     """
 
     def __init__(self, books: Endpoints) -> None:
         self._books = books
+        self._load_signer: Callable[[], Signer | None] = lambda: None
 
     async def listed(self, *, decided: bool = False, limit: int = 100) -> list[ScreeningHit]:
         """List the open hits.
@@ -232,7 +255,7 @@ class ScreeningHits:
             DecisionUnknown: The response was lost.
             Unreachable: The books service could not be reached.
         """
-        await self._submit_decision(hit, "clear_hit", reason)
+        await self._submit_decision(hit, "clear_hit", reason, hit.id)
 
     async def confirm(
         self, hit: ScreeningHit, reason: str, *, no_freeze_reason: str | None = None
@@ -254,7 +277,7 @@ class ScreeningHits:
             Unreachable: The books service could not be reached.
         """
         options = {} if no_freeze_reason is None else {"no_freeze_reason": no_freeze_reason}
-        await self._submit_decision(hit, "confirm_hit", reason, **options)
+        await self._submit_decision(hit, "confirm_hit", reason, "", **options)
 
     async def return_payment(self, hit: ScreeningHit, payment: StoppedPayment, reason: str) -> None:
         """Have the gateway return an incoming payment with a pacs.004 that states no reason.
@@ -272,7 +295,9 @@ class ScreeningHits:
             DecisionUnknown: The response was lost.
             Unreachable: The books service could not be reached.
         """
-        await self._submit_decision(hit, "return_payment", reason, alert=payment.alert)
+        await self._submit_decision(
+            hit, "return_payment", reason, payment.reference, alert=payment.alert
+        )
 
     async def waive_step(self, hit: ScreeningHit, payment: StoppedPayment, reason: str) -> None:
         """Let the case close although a payment's `outstanding` step has not been done.
@@ -290,11 +315,54 @@ class ScreeningHits:
             DecisionUnknown: The response was lost.
             Unreachable: The books service could not be reached.
         """
-        await self._submit_decision(hit, "waive_step", reason, alert=payment.alert)
+        await self._submit_decision(
+            hit, "waive_step", reason, payment.reference, alert=payment.alert
+        )
+
+    async def list_changes(self) -> list[ScreeningChange]:
+        """List the changes of sanctions lists and screening settings that wait for signatures.
+
+        Returns:
+            The changes. The operator proposes them, usually with `tallystick bank setup`.
+
+        Raises:
+            Denied: The token is invalid or does not permit this request.
+            Unreachable: The books service did not respond.
+        """
+        return (await self._request("/v1/screening-changes", _Changes)).changes
+
+    async def decide_change(self, change: ScreeningChange, *, approve: bool) -> bool:
+        """Sign a change's statement with the wallet's key, or decline the change.
+
+        Args:
+            change: The change, from `list_changes`.
+            approve: Whether to sign it.
+
+        Returns:
+            Whether the change still waits for a second reviewer.
+
+        Raises:
+            NotAccepted: The change no longer waits, or the key cannot sign it.
+            DecisionUnknown: The response was lost.
+            Unreachable: The books service could not be reached.
+        """
+        signature = self._sign(change.statement) if approve else None
+        body = msgspec.json.encode({"id": change.id, "signature": signature})
+        response = await self._request("/v1/screening-changes", _Changes, body)
+        return any(waiting.id == change.id for waiting in response.changes)
+
+    def _sign(self, statement: str) -> str:
+        if (signer := self._load_signer()) is None:
+            raise BadFile("this decision must be signed", hint="Connect with your reviewer's key.")
+        digest = compute_statement_digest(statement)
+        return sign_and_verify(signer, digest, cast("Transaction", statement)).hex()
 
     async def _submit_decision(
-        self, hit: ScreeningHit, action: str, reason: str, **options: str
+        self, hit: ScreeningHit, action: str, reason: str, signed_id: str, **options: str
     ) -> None:
+        for statement in hit.statements if signed_id else ():
+            if statement.startswith(describe_action(action, signed_id)):
+                options["signature"] = self._sign(statement)
         body = msgspec.json.encode(
             {"action": action, "alert": hit.alerts[0], "text": reason} | options
         )
@@ -370,6 +438,7 @@ def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:
                 first_approver=detail.first_approver,
                 unfrozen_accounts=detail.unfrozen_accounts,
                 freeze_refusal=detail.freeze_refusal,
+                statements=case.statements,
                 payments=tuple(item for item in case.stopped_payments if hit_id in item.hits),
             )
         )

@@ -9,6 +9,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
 from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
@@ -20,15 +21,19 @@ from tallystick.services.books.compliance.screening.lists import (
     deactivate_list,
     list_versions,
 )
+from tallystick.services.books.compliance.screening.policy import Delisting
+from tallystick.services.books.compliance.screening.signed_log import lock_policy, request_change
 from tallystick.services.books.compliance.screening.tables import LIST_NAME_MAX
 from tallystick.services.books.database.store.access_log import (
     OPERATOR_AUTHOR,
     Access,
     AccessAction,
     append_access_log_entry,
+    lock_access_log_head,
 )
 from tallystick.services.fraud.screening import ofac
 from tallystick.services.fraud.screening.entries import SanctionsList, encode_entries
+from tallystick.services.fraud.screening.list_removals import log_import
 from tallystick.services.fraud.screening.opensanctions import read_opensanctions
 from tallystick.services.fraud.screening.united_nations import read_united_nations
 
@@ -73,16 +78,15 @@ def import_list(
 ) -> tuple[ListVersion, bool]:
     """Replace the bank's list of this name. Return the version in force and whether it is new.
 
+    Entries whose removal needs signatures stay in force (`list_removals`).
+
     Raises:
         OperationalError: The name is invalid. Or the list is older or much shorter than the one in
             force, and `force` is not set.
     """
     if name != EMBARGO_LIST:
         check_list_name(name)
-    content, digest = encode_entries(sanctions_list.entries)
-    sizes = len(sanctions_list.entries), sanctions_list.name_count
-    list_date = sanctions_list.published or sanctions_list.file_date
-    new_version = ListVersion(bank, name, 0, digest, *sizes, list_date, now_ms, now_ms)
+    lock_access_log_head(connection, bank)
     current_version = next(
         (version for version in list_versions(connection, bank) if version.name == name), None
     )
@@ -92,6 +96,12 @@ def import_list(
             raise OperationalError(
                 f"{problem}. Download it again, or pass --force if this is intended"
             )
+    retained = log_import(connection, bank, name, sanctions_list.entries, current_version)
+    sanctions_list = replace(sanctions_list, entries=sanctions_list.entries + retained)
+    content, digest = encode_entries(sanctions_list.entries)
+    sizes = len(sanctions_list.entries), sanctions_list.name_count
+    list_date = sanctions_list.published or sanctions_list.file_date
+    new_version = ListVersion(bank, name, 0, digest, *sizes, list_date, now_ms, now_ms)
     stored_version = activate_list(connection, new_version, content)
     is_new = current_version is None or current_version.digest != digest
     if is_new:
@@ -101,11 +111,18 @@ def import_list(
     return stored_version, is_new
 
 
-def remove_list(connection: Connection, bank: int, name: str, now_ms: int) -> None:
-    """Take a list out of force. Raise `OperationalError` if the bank has no such list."""
+def remove_list(connection: Connection, bank: int, name: str, now_ms: int) -> bool:
+    """Take a list out of force, or return False after proposing that to the reviewers.
+
+    Raises `OperationalError` if the bank has no such list.
+    """
+    is_required = name in lock_policy(connection, bank).lists
+    if is_required and not request_change(connection, bank, Delisting(name, None)):
+        return False
     if not deactivate_list(connection, bank, name, now_ms):
         raise OperationalError(f"bank {bank} has no list named {name!r} in force")
     _log_change(connection, bank, now_ms, f"{name}: removed")
+    return True
 
 
 def _log_change(

@@ -82,6 +82,8 @@ class CaseChange:
     """The version that the officer has read. A decision fails if an alert was added after it."""
     no_freeze_reason: str | None = None
     """Why the accounts of a confirmed hit's customer are not to be frozen."""
+    signature: str = ""
+    """The officer's signature in hex, if the bank requires one for this action."""
 
 
 async def open_case(
@@ -157,9 +159,13 @@ async def change_case(
             _require_no_new_alert(connection, key, change.version)
             hit_decisions.require_hits_decided(connection, vault, key, CaseOutcome(event.value))
         elif payment is not None:
-            events = [payment_decisions.decide_payment(connection, payment, event)]
+            events = [
+                payment_decisions.decide_payment(connection, payment, event, change.signature)
+            ]
         elif event.alert:
-            events = hit_decisions.decide_hit(connection, vault, key, event, no_freeze_reason)
+            events = hit_decisions.decide_hit(
+                connection, vault, key, event, no_freeze_reason, change.signature
+            )
         else:
             _require_event_capacity(case)
         for new_event in events:

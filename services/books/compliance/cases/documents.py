@@ -205,6 +205,25 @@ class CaseFile(CaseSummary, frozen=True, kw_only=True):
     flow: CaseMoneyFlow
     as_of: AsOf
     stopped_payments: list[CaseStoppedPayment] = []
+    statements: list[str] | UnsetType = UNSET
+    """If your bank requires signatures: the text to sign for each clearance, return and waiver."""
+
+
+class ScreeningChange(Struct, frozen=True, kw_only=True):
+    """A change that weakens screening, and waits for two reviewers' signatures."""
+
+    id: Hex
+    statement: str
+    """The text to sign."""
+    signed_by: list[str]
+    names: list[str]
+    """Every listed name and identifier that the change removes or alters."""
+
+
+class ScreeningChanges(Struct, frozen=True, kw_only=True):
+    """The changes of screening that wait for signatures."""
+
+    changes: list[ScreeningChange]
 
 
 class OpenedCase(Struct, frozen=True, kw_only=True):

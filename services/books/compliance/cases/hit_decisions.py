@@ -24,6 +24,11 @@ from tallystick.services.books.compliance.screening.hits import (
     record_first_approval,
     requires_dual_approval_to_clear,
 )
+from tallystick.services.books.compliance.screening.releases import (
+    build_clearance,
+    revoke_unused_releases,
+)
+from tallystick.services.books.compliance.screening.signed_log import add_signature, read_policy
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Officer
 from tallystick.services.personal_data.vault import Vault
@@ -40,14 +45,19 @@ def require_named_officer(banks: Banks, officer: Officer) -> None:
 
 
 def decide_hit(
-    connection: Connection, vault: Vault, key: CaseKey, event: NewEvent, no_freeze_reason: str
+    connection: Connection,
+    vault: Vault,
+    key: CaseKey,
+    event: NewEvent,
+    no_freeze_reason: str,
+    signature: str,
 ) -> list[NewEvent]:
     """Clear or confirm the hit of the event's alert, and return the events to append."""
     hit = _load_case_hits(connection, vault, key).get(event.alert)
     if hit is None:
         raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
     if event.kind is EventKind.HIT_CLEARED:
-        return [_approve_hit_clearance(connection, key.bank, hit, event)]
+        return [_approve_hit_clearance(connection, key.bank, hit, event, signature)]
     should_freeze = not no_freeze_reason
     if not should_freeze and hit.freeze_state == "done":
         raise bad_field_error("The accounts are already frozen. Lift that on their controls page.")
@@ -58,6 +68,7 @@ def decide_hit(
     if is_repeated and not (may_freeze_again or hit.first_approver):
         raise bad_field_error("The hit is already confirmed.")
     confirm_hit(connection, key.bank, hit.id.hex(), event.time_ms, freeze=should_freeze)
+    revoke_unused_releases(connection, key.bank, build_clearance(hit).sentence)
     if should_freeze:
         return [event]
     return [event, replace(event, kind=EventKind.FREEZE_DECLINED, text=no_freeze_reason)]
@@ -99,18 +110,22 @@ def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) 
 
 
 def _approve_hit_clearance(
-    connection: Connection, bank: int, hit: Hit, event: NewEvent
+    connection: Connection, bank: int, hit: Hit, event: NewEvent, signature: str
 ) -> NewEvent:
     if hit.state == "cleared":
         raise bad_field_error("The hit is already cleared.")
-    if requires_dual_approval_to_clear(connection, bank):
+    is_approved = True
+    if read_policy(connection, bank).is_enforced:
+        is_approved = add_signature(connection, bank, build_clearance(hit), signature)
+    elif requires_dual_approval_to_clear(connection, bank):
         if hit.first_approver == event.author:
             raise bad_field_error(
                 "You have already approved clearing. A second officer must clear it."
             )
-        if hit.first_approver is None:
-            record_first_approval(connection, hit.id, event.author or "")
-            return replace(event, kind=EventKind.CLEAR_APPROVED)
+        is_approved = hit.first_approver is not None
+    if not is_approved:
+        record_first_approval(connection, hit.id, event.author or "")
+        return replace(event, kind=EventKind.CLEAR_APPROVED)
     clear_hit(connection, bank, hit.id.hex(), event.time_ms)
     return event
 

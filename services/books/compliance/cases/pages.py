@@ -1,5 +1,6 @@
 """The case list, the case page, and their forms and downloads."""
 
+import json
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
@@ -30,6 +31,7 @@ from tallystick.services.books.compliance.cases.filters import (
 from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
 from tallystick.services.books.compliance.cases.queries import STATES, list_cases, load_case_file
 from tallystick.services.books.compliance.cases.routes import send_case_export, send_case_sheet
+from tallystick.services.books.compliance.cases.signed_changes import decide_change, list_changes
 from tallystick.services.books.compliance.cases.views import (
     EVENT_NAMES,
     OUTCOME_NAMES,
@@ -37,10 +39,12 @@ from tallystick.services.books.compliance.cases.views import (
     CaseFile,
     CaseOutcome,
 )
+from tallystick.services.books.compliance.screening.signed_log import SignatureRequired
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Officer, Viewer
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.wallet.core.screening_statements import build_statement_typed_data
 
 _FILTERS: Final = ("state", "source", "outcome", "owner", "account", "from", "to")
 _TEMPLATE_CONTEXT: Final = {
@@ -62,14 +66,22 @@ async def show_cases_page(page_request: PageRequest) -> web.StreamResponse:
 
 @PAGES.add("POST /cases")
 async def create_case(page_request: PageRequest) -> web.StreamResponse:
-    """Open a case from the form below the list."""
+    """Open a case from the form below the list, or decide on a change of screening."""
     officer = page_request.require_officer()
     form = await page_request.read_form()
     try:
+        if change_id := form.get("change"):
+            signature = None if "decline" in form else form.get("signature", "")
+            await decide_change(
+                page_request.books, officer, change_id, signature, page_request.now_ms
+            )
+            return redirect("/cases")
         account = parse_account_param(form.get("account", "").strip(), "The account")
         number = await open_case(
             page_request.books, officer, account, form.get("text", ""), page_request.now_ms
         )
+    except SignatureRequired as required:
+        return await _render_sign_page(page_request, required.statement, form, "/cases")
     except Refused as error:
         if error.reason not in (*_INPUT_ERRORS, RejectReason.FOREIGN_ACCOUNT):
             raise
@@ -94,6 +106,11 @@ async def update_case(page_request: PageRequest) -> web.StreamResponse:
     try:
         case_change = _parse_case_change(page_request, officer, form)
         await change_case(page_request.books, officer, number, case_change, page_request.now_ms)
+    except SignatureRequired as required:
+        case, _ = await page_request.run_query(_load_case, officer, number)
+        await page_request.record_view(path := f"/cases/{number}")
+        party = {alert.id: alert.details.screened_name for alert in case.alerts}.get(form["alert"])
+        return await _render_sign_page(page_request, required.statement, form, path, party)
     except Refused as error:
         if error.reason not in (*_INPUT_ERRORS, RejectReason.FORBIDDEN):
             raise
@@ -134,6 +151,26 @@ def parse_selected_period(page_request: PageRequest) -> Period:
     return None if first is None else first.from_ms, None if last is None else last.to_ms
 
 
+async def _render_sign_page(
+    page_request: PageRequest,
+    statement: str,
+    form: Mapping[str, str],
+    back: str,
+    party: str | None = None,
+) -> web.Response:
+    """Ask for a signature, with which the browser then submits the same form again."""
+    return page_request.render_page(
+        "screening_sign.html",
+        await page_request.run_query(lambda snapshot, _: snapshot.as_of),
+        statement=statement,
+        party=party,
+        fields={name: form[name] for name in ("action", "alert", "text", "change") if name in form},
+        typed=json.dumps(build_statement_typed_data(statement)),
+        chain=hex(page_request.terms.chain),
+        back=back,
+    )
+
+
 async def _render_list_page(
     page_request: PageRequest,
     officer: Officer,
@@ -158,6 +195,7 @@ async def _render_list_page(
         wanted=query,
         fields=fields,
         states=STATES,
+        changes=await page_request.books.database.read(list_changes, officer.bank),
         officer=officer,
         at_ms=page_request.now_ms,
         fault=error_message,
@@ -212,6 +250,7 @@ def _parse_case_change(
         owner=officer.name if form.get("me") else form.get("owner", ""),
         outcome=parse_enum_field(CaseOutcome, form, "outcome"),
         alert=form.get("alert", ""),
+        signature=form.get("signature", ""),
         no_freeze_reason=form.get("no_freeze_reason", "") if declines_freeze else None,
         version=parse_int_param(form["version"], "version") if "version" in form else None,
     )

@@ -13,6 +13,12 @@ from tallystick.services.books.compliance.cases.payment_enforcement import Enfor
 from tallystick.services.books.compliance.cases.stopped_payment_queries import read_case_enforcement
 from tallystick.services.books.compliance.cases.store import CaseKey, EventKind, NewEvent
 from tallystick.services.books.compliance.screening.hits import requires_dual_approval_to_clear
+from tallystick.services.books.compliance.screening.releases import build_payment_release
+from tallystick.services.books.compliance.screening.signed_log import (
+    add_signature,
+    read_policy,
+    withdraw_proposal,
+)
 from tallystick.services.books.compliance.screening.stopped_payments import (
     load_payment_hit_states,
     load_stopped_payments,
@@ -41,7 +47,9 @@ def read_alert_payment(snapshot: ReadSnapshot, key: CaseKey, alert: str) -> Enfo
     return enforcement
 
 
-def decide_payment(connection: Connection, enforcement: Enforcement, event: NewEvent) -> NewEvent:
+def decide_payment(
+    connection: Connection, enforcement: Enforcement, event: NewEvent, signature: str
+) -> NewEvent:
     """Order a return or waive a step, and return the event to append. The caller holds the bank's
     lock, under which the payment and its hits are read again.
     """
@@ -54,13 +62,20 @@ def decide_payment(connection: Connection, enforcement: Enforcement, event: NewE
     if error := _find_error(replace(enforcement, payment=payment, hits=hits), is_return):
         raise bad_field_error(error)
     action = "return" if is_return else "waive"
-    if requires_dual_approval_to_clear(connection, payment.bank):
-        if payment.approved_action != action:
-            update_payment(connection, payment, approved_action=action, first_approver=event.author)
-            kind = EventKind.RETURN_APPROVED if is_return else EventKind.WAIVER_APPROVED
-            return replace(event, kind=kind)
-        if payment.first_approver == event.author:
+    is_approved = True
+    if read_policy(connection, payment.bank).is_enforced:
+        release = build_payment_release("return_payment" if is_return else "waive_step", payment)
+        if payment.approved_action != action:  # a later decision has voided any first approval
+            withdraw_proposal(connection, payment.bank, release.sentence)
+        is_approved = add_signature(connection, payment.bank, release, signature)
+    elif requires_dual_approval_to_clear(connection, payment.bank):
+        is_approved = payment.approved_action == action
+        if is_approved and payment.first_approver == event.author:
             raise bad_field_error("You have already approved this. A second officer must too.")
+    if not is_approved:
+        update_payment(connection, payment, approved_action=action, first_approver=event.author)
+        kind = EventKind.RETURN_APPROVED if is_return else EventKind.WAIVER_APPROVED
+        return replace(event, kind=kind)
     changes = {"state": "returning", "refusal": ""} if is_return else {}
     is_updated = update_payment(
         connection,

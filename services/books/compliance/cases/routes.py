@@ -49,7 +49,13 @@ from tallystick.services.books.compliance.cases.serializers import (
     serialize_case_summary,
 )
 from tallystick.services.books.compliance.cases.sheets import build_sheet
+from tallystick.services.books.compliance.cases.signed_changes import (
+    decide_change,
+    list_case_statements,
+    list_changes,
+)
 from tallystick.services.books.compliance.cases.views import CaseOutcome
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.database.visibility import Officer, require_officer
 
@@ -85,6 +91,39 @@ class NewCaseEvent(Model):
     """For `decide`: the version that you read. The request fails if an alert was added since."""
     no_freeze_reason: str | None = None
     """For `confirm_hit`: a reason not to freeze the customer's accounts. Omit it to freeze them."""
+    signature: str = ""
+    """For `clear_hit`, `return_payment` and `waive_step`, if the case has `statements`: your
+    EIP-712 signature on the decision's statement, in hex."""
+
+
+class ScreeningChangeDecision(Model):
+    """A reviewer's decision on a change of screening."""
+
+    id: str
+    signature: str | None
+    """Your EIP-712 signature on the change's statement, in hex, or null to decline the change."""
+
+
+@ROUTES.add("list_screening_changes", "GET /v1/screening-changes", OFFICERS, query={})
+async def get_screening_changes(request: web.Request) -> documents.ScreeningChanges:
+    """List the changes of sanctions lists and screening settings that wait for signatures."""
+    database, bank = request.app[BOOKS].books.database, _require_officer(request).bank
+    return documents.ScreeningChanges(changes=await database.read(list_changes, bank))
+
+
+@ROUTES.add(
+    "decide_screening_change",
+    "POST /v1/screening-changes",
+    OFFICERS,
+    request=ScreeningChangeDecision,
+    refusals=LOOKUP_REFUSALS,
+)
+async def decide_screening_change(request: web.Request) -> documents.ScreeningChanges:
+    """Sign or decline a change of screening, and return the changes that still wait."""
+    deps, officer = request.app[BOOKS], _require_officer(request)
+    body = await parse_json_body(request, ScreeningChangeDecision)
+    changes = await decide_change(deps.books, officer, body.id, body.signature, deps.now_ms())
+    return documents.ScreeningChanges(changes=changes)
 
 
 @ROUTES.add(
@@ -147,11 +186,16 @@ async def get_case(request: web.Request) -> documents.CaseFile:
     deps = request.app[BOOKS]
     officer = _require_officer(request)
     number = parse_case_number(request.match_info["number"])
-    case = await deps.books.run_query(load_case_file, officer, number)
+
+    def read_case(snapshot: ReadSnapshot) -> documents.CaseFile:
+        case = load_case_file(snapshot, officer, number)
+        return serialize_case_file(case, list_case_statements(snapshot, officer.bank, case))
+
+    document = await deps.books.run_query(read_case)
     await request.app[RECORDER].record_view(
         officer.viewer, f"/v1/cases/{number}", "", deps.now_ms()
     )
-    return serialize_case_file(case)
+    return document
 
 
 @ROUTES.add(

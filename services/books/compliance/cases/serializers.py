@@ -27,7 +27,7 @@ def serialize_case_summary(case: CaseSummary) -> documents.CaseSummary:
     )
 
 
-def serialize_case_file(case: CaseFile) -> documents.CaseFile:
+def serialize_case_file(case: CaseFile, statements: list[str] | None = None) -> documents.CaseFile:
     """Serialize a case in full."""
     flows = [
         build_document(
@@ -47,6 +47,7 @@ def serialize_case_file(case: CaseFile) -> documents.CaseFile:
         other_cases=map(serialize_case_summary, case.other_cases),
         hits=map(_serialize_hit, case.hits),
         stopped_payments=map(_serialize_stopped_payment, case.stopped_payments),
+        statements=statements or UNSET,
         ledger_events=map(_serialize_ledger_event, case.ledger_events),
         flow=build_document(documents.CaseMoneyFlow, case.flow, assets=flows),
     )

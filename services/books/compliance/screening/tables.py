@@ -165,3 +165,22 @@ SETTINGS: Final = Table(
 """Each bank's settings. With `dual_clearing`, two officers must clear a hit. `holds_back_hits` is
 a copy of the gateway's setting `hold_back_hits`.
 """
+
+LOG: Final = Table(
+    "screening_log",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("number", Number, primary_key=True, autoincrement=False),
+    Column("hash", String(64), nullable=False),
+    Column("content", LargeBinary, nullable=False),
+)
+"""Each bank's signed log. `content` is a `policy.Entry`, which names no screened party."""
+
+PROPOSALS: Final = Table(
+    "screening_proposals",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("subject", String(80), primary_key=True),
+    Column("content", LargeBinary, nullable=False),
+)
+"""The entries that still lack a signature."""

@@ -1,0 +1,79 @@
+"""What a bank's reviewers are asked to sign, and their decisions on changes of screening."""
+
+import asyncio
+
+from sqlalchemy import Connection
+
+from tallystick.common.errors import require_present
+from tallystick.network.wire.errors import bad_field_error
+from tallystick.services.books.compliance.cases.documents import ScreeningChange
+from tallystick.services.books.compliance.cases.views import CaseFile
+from tallystick.services.books.compliance.screening import releases, signed_log
+from tallystick.services.books.compliance.screening.hits import load_hits
+from tallystick.services.books.compliance.screening.policy import (
+    Delisting,
+    Revocation,
+    format_marks,
+    get_subject,
+)
+from tallystick.services.books.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.books.compliance.screening.tables import STOPPED
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store import access_log
+from tallystick.services.books.database.visibility import Officer
+from tallystick.services.personal_data.authors import pseudonymize_subject
+
+
+def list_case_statements(snapshot: ReadSnapshot, bank: int, case: CaseFile) -> list[str]:
+    """Return the statement of each decision in a case that would need signatures."""
+    connection = snapshot.connection
+    if not case.hits or not (policy := signed_log.read_policy(connection, bank)).is_enforced:
+        return []
+    vault = require_present(snapshot.vault, "cases require the vault")
+    hits = load_hits(connection, vault, bank, [bytes.fromhex(hit.id) for hit in case.hits])
+    digests = [bytes.fromhex(payment.reference) for payment in case.stopped_payments]
+    changes = [releases.build_clearance(hit) for hit in hits] + [
+        releases.build_payment_release(action, payment)
+        for payment in load_stopped_payments(connection, STOPPED.c.digest.in_(digests))
+        for action in releases.PAYMENT_ACTIONS
+    ]
+    return list(map(policy.build_statement, changes))
+
+
+def list_changes(connection: Connection, bank: int) -> list[ScreeningChange]:
+    """Return the changes of lists and settings that wait for signatures."""
+    return [
+        ScreeningChange(
+            id=change_id,
+            statement=statement,
+            signed_by=signed_by,
+            names=format_marks(change.marks or ()) if isinstance(change, Delisting) else [],
+        )
+        for change_id, statement, signed_by, change in signed_log.list_proposals(connection, bank)
+    ]
+
+
+async def decide_change(
+    books: Books, officer: Officer, change_id: str, signature: str | None, now_ms: int
+) -> list[ScreeningChange]:
+    """Sign a change, or decline it if `signature` is None. Return those that still wait."""
+    bank = officer.bank
+    author = await asyncio.to_thread(pseudonymize_subject, books.keys, officer.name)
+
+    def write(connection: Connection) -> list[ScreeningChange]:
+        signed_log.lock_policy(connection, bank)
+        proposals = {item.id: item for item in signed_log.list_proposals(connection, bank)}
+        if (proposal := proposals.get(change_id)) is None:
+            raise bad_field_error("No such change is waiting. List the changes again.")
+        if signature is None:
+            subject = get_subject(proposal.change)
+            signed_log.withdraw_proposal(connection, bank, subject)
+            signed_log.append_entry(connection, bank, Revocation([subject]))
+        else:
+            signed_log.add_signature(connection, bank, proposal.change, signature)
+        text = f"{'declined' if signature is None else 'signed'}: {proposal.statement}"
+        access = access_log.Access(bank, now_ms, author, access_log.AccessAction.DECISION, text)
+        access_log.append_access_log_entry(connection, access)
+        return list_changes(connection, bank)
+
+    return await books.database.write_durably(write)
