@@ -64,6 +64,7 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.former_accounts import FormerAccounts
 from tallystick.services.iso.payment.network_rules import NetworkRules
+from tallystick.services.iso.payment.other_accounts import OtherAccounts
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, longest_hold_ms
@@ -314,7 +315,7 @@ def _build_ledger_components(
     hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
     books = reporter.books
     rules = NetworkRules(wallet, reporter.bank)
-    duplicate_check = DuplicateCheck(wallet, books)
+    duplicate_check = DuplicateCheck(wallet, books, OtherAccounts(wallet, books, reporter.bank))
     agent = reporter.by.agent
     customers = CustomerCheck(books, vault, reporter.bank, agent, config.limits, wallet.now_ms)
     customers.warn_of_unknown_assets(wallet.terms.exponents)

@@ -20,21 +20,25 @@ from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.genesis import Parameters
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.http_client import OutboxClient, download_outbox
 from tallystick.services.iso.payment import books_progress
+from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.returns import ReturnReserver
+from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.errors import RefundTooLarge, Unreachable
+from tallystick.wallet.errors import Denied, RefundTooLarge, Unreachable
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.payment_requests import refund_claims, refunds
 from tallystick.wallet.payment_requests.refunds import fetch_refund_totals
+from tallystick.wallet.reads import bank_accounts
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
 from tests.books.postgres import server
 from tests.e2e.credentials import issue_bound_token
@@ -378,6 +382,63 @@ async def test_refund_with_account_bound_token_fails_if_returns_cannot_be_checke
         with pytest.raises(Unreachable):
             await shop.refund(payment)
         assert await customer.refund(payment)
+
+
+@pytest.mark.parametrize("is_denied", [True, False])
+async def test_refund_without_books_finds_a_return_from_any_account_or_sends_nothing(
+    net, shop_credentials, uetr, monkeypatch, is_denied
+):
+    key, account, _ = shop_credentials
+    other = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
+    await asyncio.to_thread(net.fund, other, "20.00", "EUR")
+    error = Denied("", RejectReason.FORBIDDEN) if is_denied else Unreachable("It is down.")
+    monkeypatch.setattr(BooksClient, "fetch_returned_amount", AsyncMock(side_effect=error))
+    async with (
+        net.wallet("bank-a", other, key) as gateway,
+        net.wallet("bank-a", account, key) as customer,
+        Wallet.connect(net.file, *shop_credentials) as shop,
+    ):
+        payment = await receive_payment(net, shop, uetr)
+        return_id = derive_payment_id("pacs.004", uetr)
+        assert await gateway.pay(payment.counterparty, "20.00", "EUR", id=return_id)
+        with monkeypatch.context() as patch:
+            patch.setattr(bank_accounts, "ACCOUNTS_MAX", 1)
+            for wallet in (shop, customer):
+                with pytest.raises(Unreachable):
+                    await wallet.refund(payment)
+        assert (await customer.refund(payment)).amount_minor == 30_00
+
+
+@pytest.mark.parametrize("source", ["validators", "books", "nobody"])
+async def test_payment_from_an_unrecorded_account_is_not_repeated(
+    net, gateway_dir, books, monkeypatch, source
+):
+    key = LocalSigner.generate()
+    account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
+    await asyncio.to_thread(net.fund, account, "2.01", "EUR")
+    paid, paid_later, guessed = uetrs = [str(uuid.uuid4()) for _ in range(3)]
+    async with net.wallet("bank-a", account, key) as former:
+        for uetr, attempt, amount in (
+            (paid, 1, "1.00"),
+            (paid_later, 1, "9.00"),  # rejected
+            (paid_later, 2, "1.00"),
+            (guessed, 1, "0.01"),
+        ):
+            id_ = derive_payment_id("pacs.008", uetr, attempt)
+            await former.pay(net.account("bank-b"), amount, "EUR", id=id_)
+    if source == "books":  # their database has no payee directory
+        route = Route(net.account("bank-b"), LocalNetwork(net.folder).bank_ids["bank-b"])
+        resolve = AsyncMock(side_effect=lambda messages: [route] * len(messages))
+        monkeypatch.setattr(DirectoryRouter, "resolve_routes", resolve)
+    if source != "validators":
+        monkeypatch.setattr(bank_accounts, "ACCOUNTS_MAX", 1)
+    balance = await fetch_payee_balance(net)
+    async with run_gateway(gateway_dir, **({"books": books} if source == "books" else {})) as hub:
+        assert await hub.answers(build_message(paid, "pacs.028.001.03")) == ["PDNG"]
+        await wait_until_indexed(net)
+        statuses = await hub.answers(*map(build_message, uetrs))
+    assert statuses == ["PDNG" if source == "nobody" else "ACSC"] * 3
+    assert await fetch_payee_balance(net) == balance + (0 if source == "nobody" else 1_00)
 
 
 async def test_incoming_return_cannot_be_returned(net, gateway_dir, books, uetr):

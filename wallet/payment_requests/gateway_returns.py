@@ -30,7 +30,9 @@ from tallystick.wallet.core.refund_ids import derive_claim_id
 from tallystick.wallet.errors import Archived, Denied, NotAccepted, NotFound, Unreachable
 from tallystick.wallet.history.entries import Entry, parse_position
 from tallystick.wallet.payment_requests.request_payer import PayingWallet
+from tallystick.wallet.reads.bank_accounts import fetch_funded_accounts
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore
+from tallystick.wallet.submission.validator_lookups import needs_relay
 from tallystick.wallet.verification.settlement_accounts import fetch_settlement_account
 
 
@@ -86,66 +88,73 @@ async def _fetch_returns_from_other_accounts(
     wallet: PayingWallet, payment: Entry, min_height: int
 ) -> ReturnedAmount:
     """Return how much of a payment a gateway that pays from another account has sent back."""
-    proven_amount = await _fetch_proven_return(wallet, payment, min_height)
+    proven_amount = await _fetch_proven_return(wallet, payment, min_height, in_all_accounts=False)
     if proven_amount is not None and any(proven_amount):
         return proven_amount
-    if not wallet.books.known:
-        return ReturnedAmount()
-    try:
-        response = await wallet.books.fetch_returned_amount(
-            wallet.account, payment.payment_place, min_height
+    failure: Unreachable | NotAccepted = Unreachable(
+        "Cannot check whether the bank has returned this payment, so nothing was refunded.",
+        hint="List a current books service in network.json, and use a token that may read it.",
+    )
+    if wallet.books.known:
+        try:
+            with suppress(Denied, NotFound):  # a token that may only submit, or an older release
+                response = await wallet.books.fetch_returned_amount(
+                    wallet.account, payment.payment_place, min_height
+                )
+                return ReturnedAmount(int(response.settled_minor), int(response.pending_minor))
+        except (Unreachable, NotAccepted) as error:
+            failure = error
+    if proven_amount is not None:
+        proven_amount = await _fetch_proven_return(
+            wallet, payment, min_height, in_all_accounts=True
         )
-    # The token may only submit, or the books service is an older release.
-    except (Denied, NotFound):
-        return ReturnedAmount()
-    except (Unreachable, NotAccepted):
-        if proven_amount is None:
-            raise
-        return proven_amount
-    return ReturnedAmount(int(response.settled_minor), int(response.pending_minor))
+    if proven_amount is None:
+        raise failure
+    return proven_amount
 
 
 async def _fetch_proven_return(
-    wallet: PayingWallet, payment: Entry, min_height: int
+    wallet: PayingWallet, payment: Entry, min_height: int, *, in_all_accounts: bool
 ) -> ReturnedAmount | None:
-    """Return how much of a payment the bank has sent back from its root or settlement account.
-    Return None if the access token may not look this up or if pruned validators report none.
+    """Return how much of a payment the bank has sent back from its root or settlement account, or
+    from any account. Return None if the token may not look this up, or the validators cannot tell.
     """
     timeouts = wallet.endpoints.patience
-    pruned_accounts = []
-    with suppress(Denied, Archived):
+    try:
         bank = ParticipantId((await wallet.reader.balance(wallet.account)).participant)
         deadline_s = time.monotonic() + timeouts.unreachable_s
         while min_height and await wallet.reader.height(timeouts.answer_s) < min_height:
             if time.monotonic() > deadline_s:
                 raise Unreachable("The refund was not sent, because the validators are behind.")
             await asyncio.sleep(timeouts.pause_s)
-        root = wallet.terms.root_account(bank)
-        settlement = await fetch_settlement_account(
-            wallet.endpoints, wallet.checker, bank, timeouts.unreachable_s
-        )
-        for account in sorted({root, settlement or root} - {wallet.account}):
-            try:
-                if any(amount := await _fetch_account_return(wallet, payment, account)):
-                    return amount
-            except Archived:
-                pruned_accounts.append(account)
-        if not pruned_accounts:
-            return ReturnedAmount()
-    for account in pruned_accounts:
-        if any(amount := await _fetch_account_return(wallet, payment, account, is_pruned=True)):
-            return amount
-    return None
+        if in_all_accounts:
+            accounts = await fetch_funded_accounts(wallet.reader, wallet.terms.chain, bank)
+            if accounts is None:
+                return None
+        else:
+            root = wallet.terms.root_account(bank)
+            settlement = await fetch_settlement_account(
+                wallet.endpoints, wallet.checker, bank, timeouts.unreachable_s
+            )
+            accounts = [root, settlement or root]
+        amounts = [
+            await _fetch_account_return(wallet, payment, account)
+            for account in sorted(set(accounts) - {wallet.account})
+        ]
+    except UsedBefore:
+        raise
+    except (Denied, Archived):
+        return None
+    return ReturnedAmount(*map(sum, zip(*amounts, strict=True)))
 
 
 async def _fetch_account_return(
-    wallet: PayingWallet, payment: Entry, account: AccountId, *, is_pruned: bool = False
+    wallet: PayingWallet, payment: Entry, account: AccountId
 ) -> ReturnedAmount:
     """Return the amount of the return that an account has made or claimed."""
-    fetch_outcome = _fetch_remembered_outcome if is_pruned else _fetch_outcome
     for return_id in derive_return_ids(payment.id):
         try:
-            outcome = await fetch_outcome(wallet, account, return_id)
+            outcome = await _fetch_outcome(wallet, account, return_id)
         except UsedBefore as error:
             if error.use is None or not error.use.has_failed:
                 raise
@@ -154,7 +163,7 @@ async def _fetch_account_return(
             return _to_returned_amount(outcome, payment)
         if outcome is None:
             claim_id = derive_claim_id(*parse_position(payment.place), return_id)
-            claim = await fetch_outcome(wallet, account, claim_id)
+            claim = await _fetch_outcome(wallet, account, claim_id)
             return ReturnedAmount(pending_minor=0 if claim is None else claim.amount_minor or 0)
     return ReturnedAmount()
 
@@ -162,24 +171,28 @@ async def _fetch_account_return(
 async def _fetch_outcome(
     wallet: PayingWallet, account: AccountId, id_: PaymentId
 ) -> ReceiptOutcome | None:
-    """Return the outcome of the transaction that has used an id, or None if none has yet."""
-    with suppress(NotFound):
-        outcome = await wallet.reader.resolve(account, id_, digest=None)
-        is_void = isinstance(outcome, Rejected) and outcome.reason in ID_NOT_CONSUMED_REASONS
-        if isinstance(outcome, Settled | Interim | Rejected | Expired) and not is_void:
-            return outcome
-    return None
+    """Return the outcome of the transaction that has used an id, or None if none has yet.
 
-
-async def _fetch_remembered_outcome(
-    wallet: PayingWallet, account: AccountId, id_: PaymentId
-) -> ReceiptOutcome | None:
-    """Return the outcome under an id that validators report as used, or None if none reports it."""
-    timeout_s = wallet.endpoints.patience.unreachable_s
-    if await wallet.used_ids.find_reported_id(account, [id_], timeout_s) is None:
-        return None
-    outcome = await wallet.used_ids.outcome_ever(account, id_)
-    return None if isinstance(outcome, NoOutcome) else outcome
+    Raises:
+        Archived: Too few validators have complete ids, or the receipt is unavailable.
+    """
+    outcome: Outcome | NoOutcome | None = None
+    needs_id_history = needs_relay(wallet.endpoints, wallet.checker)
+    try:
+        with suppress(NotFound):  # This asks every listed node, so it finds the latest claims.
+            outcome = await wallet.reader.resolve(account, id_, digest=None)
+    except Archived:
+        needs_id_history = True
+    if needs_id_history and not isinstance(outcome, Settled | Interim | Rejected | Expired):
+        outcome = await wallet.used_ids.outcome_ever(account, id_)
+    if isinstance(outcome, NoOutcome) and not outcome.ever:
+        raise Archived("The validators have pruned the blocks that could contain a return.")
+    is_void = isinstance(outcome, Rejected) and outcome.reason in ID_NOT_CONSUMED_REASONS
+    return (
+        outcome
+        if isinstance(outcome, Settled | Interim | Rejected | Expired) and not is_void
+        else None
+    )
 
 
 def _get_marker_note(outcome: Rejected) -> bytes:

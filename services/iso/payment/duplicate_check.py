@@ -17,6 +17,7 @@ from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.proofs.outcome_checks import moved_amount
 from tallystick.network.proofs.payment_details import extract_payment
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import next_attempt_id, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
@@ -39,6 +40,7 @@ from tallystick.services.iso.messages.payment_status import (
     missed_date_id,
     pending_status,
 )
+from tallystick.services.iso.payment.other_accounts import OtherAccounts
 from tallystick.services.iso.payment.payment_lookup import (
     find_outcome_for_used_id,
     select_possibly_used_ids,
@@ -83,6 +85,10 @@ class EarlierTransaction:
     """The earliest time of a timed payment, if its receipt is available."""
     remembered_status: str = ""
     """For an unknown result, the final status that f+1 validators remember without a receipt."""
+    other_payments: tuple["EarlierTransaction", ...] = ()
+    """For an unknown result, what the bank's other accounts have paid, or may still pay, with this
+    UETR. A customer can use any UETR, so only the message shows whether it is the same payment.
+    """
 
     @property
     def is_unknown(self) -> bool:
@@ -97,7 +103,9 @@ class DuplicateCheck:
     the access token of the given wallet.
     """
 
-    def __init__(self, wallet: Wallet, books: Books) -> None:
+    def __init__(
+        self, wallet: Wallet, books: Books, other_accounts: OtherAccounts | None = None
+    ) -> None:
         """Set up the check.
 
         `books` is the bank's own books database. It is queried if the nodes have pruned their old
@@ -106,6 +114,7 @@ class DuplicateCheck:
         wallet.used_ids.has_own_history = True
         self._wallet = wallet
         self._books = books
+        self._other_accounts = other_accounts
         self.former_accounts: Sequence[AccountId] = ()
         self.load_former_accounts: Callable[[], Awaitable[list[AccountId]]] | None = None
         """Called before each lookup until it succeeds. See `FormerAccounts.synchronize`."""
@@ -133,7 +142,37 @@ class DuplicateCheck:
                 transactions[payment_id] = marker
             elif decode_missed_date(marker.note) is not None:
                 transactions[payment_id] = replace(transactions[payment_id], verdict=DATE_WITHDRAWN)
+        if account is None:
+            unused_ids = [id_ for id_ in ids if id_ not in transactions and parse_uetr_id(id_)]
+            transactions |= await self._look_up_in_other_accounts(unused_ids)
         return transactions
+
+    async def _look_up_in_other_accounts(
+        self, ids: Sequence[bytes]
+    ) -> dict[bytes, EarlierTransaction]:
+        """Return an unknown result for each id that another account of the bank may have paid."""
+        if not ids or self._other_accounts is None:
+            return {}
+        try:
+            payers = await self._other_accounts.find_possible_payers(ids)
+        except (OperationalError, Refused, WalletError) as error:
+            return dict.fromkeys(ids, unknown_result(str(error)))
+        own_accounts = {self._wallet.account, *self.former_accounts}
+        payments: dict[bytes, tuple[EarlierTransaction, ...]] = {}
+        for payer in payers - own_accounts:
+            ids_by_attempt = {id_: id_ for id_ in ids}
+            while ids_by_attempt:
+                uses = await self._look_up_in_account(list(ids_by_attempt), payer)
+                requested_ids, ids_by_attempt = ids_by_attempt, {}
+                for attempt_id, use in uses.items():
+                    id_ = requested_ids[attempt_id]
+                    if REJECTED in (use.verdict.status, use.remembered_status):
+                        if next_id := next_attempt_id(attempt_id):
+                            ids_by_attempt[next_id] = id_
+                    elif use.payee not in own_accounts:  # that would only fund the payment
+                        payments[id_] = (*payments.get(id_, ()), use)
+        result = unknown_result("Another account of this bank may have paid with this UETR.")
+        return {id_: replace(result, other_payments=uses) for id_, uses in payments.items()}
 
     async def fetch_missed_value_dates(self, ids: Sequence[bytes]) -> dict[bytes, date | None]:
         """Return the value date that the ledger records as missed for each of these payments.

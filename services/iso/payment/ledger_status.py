@@ -76,6 +76,19 @@ class LedgerStatus:
             is_unresolved = key not in used or used[key].verdict.status == REJECTED
             if is_unresolved and alias in alias_keys and alias in earlier:
                 used[key] = earlier[alias]
+        contested = [
+            item for item in payments if item[0].key in used and used[item[0].key].other_payments
+        ]
+        for row, _, _, amount in await self.resolve_payments(contested):
+            matches = [
+                other
+                for other in used[row.key].other_payments
+                if other.is_unknown or Amount(other.asset or "", other.amount_minor or 0) == amount
+            ]
+            if not matches:
+                del used[row.key]
+            elif matches[0].verdict.status == SETTLED and row.signed is None:
+                used[row.key] = matches[0]
         return used
 
     async def resolve_statuses(

@@ -16,6 +16,7 @@ from tallystick.network.proofs.id_statements import IdQuery, IdStatement, IdUse,
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id, derive_return_ids
 from tallystick.wallet.errors import Unreachable
+from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.payment_requests import gateway_returns
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore, Word
 from tallystick.wallet.verification import epoch_download
@@ -132,6 +133,24 @@ async def test_use_is_not_ignored_if_validators_cannot_sign(validators):
         await validators.look_up()
 
 
+@pytest.mark.parametrize("signer_count", [0, 1, 2])
+async def test_only_listed_validator_is_not_trusted_alone(validators, monkeypatch, signer_count):
+    validators.wallet = wallet = await validators.cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    validators.cluster.nodes.reverse()
+    monkeypatch.setattr(BooksClient, "known", True)
+    monkeypatch.setattr(BooksClient, "outcome", AsyncMock(side_effect=Unreachable("It is down.")))
+    signers = wallet.checker.members.ids[:signer_count]
+    validators.forge_first_response = lambda query, _: [
+        validators.sign(query, signer, 2, ()) for signer in signers
+    ]
+    if signer_count > wallet.checker.members.faults:
+        assert await validators.look_up() == NoOutcome(Word.MEMBERS)
+    else:
+        with pytest.raises(Unreachable, match="books service lookup failed"):
+            await validators.look_up()
+        assert (await wallet.used_ids.find_candidates(wallet.account, [ID]))[0] == {ID}
+
+
 async def test_pruned_return_from_another_account_stops_a_refund(validators, monkeypatch):
     wallet, gateway = validators.wallet, b"g" * 20
     bank = wallet.checker.genesis.participants[0].id
@@ -141,6 +160,7 @@ async def test_pruned_return_from_another_account_stops_a_refund(validators, mon
     monkeypatch.setattr(
         gateway_returns, "fetch_settlement_account", AsyncMock(return_value=gateway)
     )
+    monkeypatch.setattr(gateway_returns, "fetch_funded_accounts", AsyncMock(return_value=[gateway]))
     payment = SimpleNamespace(id=ID, place="3-0")
     first_id, second_id, *_ = derive_return_ids(ID)
     validators.uses[gateway, first_id] = replace(PAID, status=Status.REJECTED)
