@@ -32,6 +32,7 @@ from tallystick.network.proofs.governance_records import (
     role_key,
 )
 from tallystick.network.proofs.hold_records import attestation_key
+from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import (
@@ -54,6 +55,8 @@ _OutgoingPayment: TypeAlias = Transfer | Payment | Instruction
 
 TEMPLATES_MAX: Final = 1_024
 """Maximum number of cached needs. Payments with the same bank, tier and assets share one."""
+ASSESSED_IDS_MAX: Final = 32_768
+"""Number of the latest assessed payments that a marker cannot overtake."""
 _SCORED_KINDS: Final = (NUMBER_BY_KIND[Payment],)
 _ASSESSED_KINDS: Final = (
     NUMBER_BY_KIND[Transfer],
@@ -110,6 +113,7 @@ class LedgerAssessmentRules:
         self._cached_height = 0  # genesis requires no scores
         self._cached_score_rules: dict[tuple[str, int], ScoreRule] = {}
         self._templates: BoundedCache[_RuleKey, AssessmentNeed] = BoundedCache(limit=TEMPLATES_MAX)
+        self._assessed_ids = BoundedCache[bytes, None](limit=ASSESSED_IDS_MAX)
 
     def find_needs(
         self, bodies: Sequence[bytes], bank: ParticipantId | None
@@ -130,6 +134,10 @@ class LedgerAssessmentRules:
             payer = reader.account(payment.account)
             if payer is None or bank not in (None, payer.participant):
                 continue
+            # The ledger rejects a marker before any rule runs. It waits only behind a payment with
+            # its id, which it would otherwise end before a hit could block the amount.
+            if is_marker(payment) and payment.account + payment.id not in self._assessed_ids:
+                continue
             key = _build_rule_key(reader, payment, payer)
             need = self._templates.get(key) or self._templates.put(
                 key, self._build_assessment_template(key)
@@ -146,6 +154,7 @@ class LedgerAssessmentRules:
                 if not reader.record(attestation_key(service, digest))
             )
             if remaining_services or not need.services:
+                self._assessed_ids.put(payment.account + payment.id, None)
                 needs[raw] = need._replace(digest=digest, services=remaining_services)
         return needs
 

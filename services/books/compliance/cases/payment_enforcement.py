@@ -25,6 +25,7 @@ from tallystick.services.books.compliance.screening.stopped_payments import (
     load_payment_hit_states,
 )
 from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.books.database.markers import marker_condition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.visibility import Viewer
@@ -48,6 +49,7 @@ class Enforcement:
     outcome: Outcome
     """That of an outgoing payment, or of the return of an incoming one."""
     was_pending: bool
+    """Whether it waited on the ledger, or a marker took the id of a customer's own payment."""
     is_pooled: bool
     """Whether the account is the bank's root account or settlement account."""
     has_message: bool
@@ -160,12 +162,13 @@ def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforce
         outcome, position = _read_return_outcome(snapshot, payment, pooled_accounts), -1
     else:
         outcome, position = _read_outcome(snapshot, payment)
+    is_overtaken = outcome == "unordered" and _has_lost_id_to_marker(snapshot, payment)
     placed_minor, blocked_minor, seized_minor = _read_blocks(snapshot, payment, position)
     return Enforcement(
         payment=payment,
         hits=load_payment_hit_states(connection, payment),
-        outcome=outcome,
-        was_pending=wait is not None,
+        outcome="failed" if is_overtaken else outcome,
+        was_pending=wait is not None or (is_overtaken and payment.account not in pooled_accounts),
         is_pooled=payment.account in pooled_accounts,
         has_message=connection.scalar(request_query) is not None,
         placed_minor=placed_minor,
@@ -184,6 +187,16 @@ def _read_outcome(snapshot: ReadSnapshot, payment: StoppedPayment) -> tuple[Outc
     if any(row.status == Status.SETTLED for row in rows):
         return "settled", -1
     return "pending" if rows[-1].status in INTERIM_STATUSES else "failed", rows[-1].position
+
+
+def _has_lost_id_to_marker(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:
+    """Return whether a marker, which nodes order without screening, ended an outgoing payment."""
+    if payment.is_incoming:
+        return False
+    table = snapshot.tables.payments
+    is_marker = marker_condition(table) & (table.c.reason == RejectReason.SAME_ACCOUNT.number)
+    rows = _load_outcomes(snapshot, is_marker & (table.c.id_end == id_suffix(payment.payment)))
+    return any((row.payer, row.id) == (payment.account, payment.payment) for row in rows)
 
 
 def _read_return_outcome(

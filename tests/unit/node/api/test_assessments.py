@@ -69,6 +69,16 @@ def test_every_payment_type_waits_for_longest_rule_timeout(monkeypatch: pytest.M
     assert find_waits(rules, bodies, SHOP) == {}
 
 
+def test_marker_waits_only_behind_a_payment_with_its_id() -> None:
+    harness = ControlsNetwork()
+    harness.set_rows(SCREENING)
+    payment = replace(decode(make_transfer(harness)), payload_root=b"refused:".ljust(32))
+    bodies = [encode(payment), encode(replace(payment, creditor=payment.account))]
+    rules = make_rules(harness)
+    assert rules.find_needs(bodies[1:], BANK) == {}
+    assert list(rules.find_needs(bodies, BANK)) == bodies
+
+
 def test_assessment_is_required_if_its_absence_blocks_payment() -> None:
     harness = ControlsNetwork()
     bodies, rules = (

@@ -109,6 +109,19 @@ def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway):
     assert gateway.close_case(name).status == 303
 
 
+def test_recall_that_overtakes_a_payment_with_a_hit_keeps_its_case_open(gateway):
+    name, account = "Corvin Ulmestrand", gateway.account
+    gateway.bank.import_name(name)
+    raw = prepare_payment(gateway, name, 6_00)
+    fields = {"payment_id": decode_canonical(raw).id, "payload_root": b"refused:DS02".ljust(32)}
+    gateway.scenario.seal("!marker", gateway.ledger.make_transfer(account, account, 1, **fields))
+    assert assess(gateway, raw)
+    gateway.work()
+    assert report_rejection(gateway, raw) == "PDNG"
+    gateway.bank.decide(name, "confirm_hit")
+    assert "A reviewer can block it" in gateway.close_case(name).text
+
+
 def test_unfunded_possible_match_is_blocked_once_it_is_confirmed_and_funded(gateway):
     name = "Odalric Vemmerstad"
     raw = submit_hit(gateway, name, 20_00)
