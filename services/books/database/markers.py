@@ -17,6 +17,24 @@ from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 
 _TRANSFER: Final = NUMBER_BY_KIND[Transfer]
 
+_ISO_CODES: Final = {
+    RejectReason.UNKNOWN_ACCOUNT: (b"AC02",),
+    RejectReason.UNKNOWN_CREDITOR: (b"AC03", b"RC04", b"RC07"),
+    RejectReason.UNKNOWN_ASSET: (b"AM03",),
+    RejectReason.CAP_PER_PAYMENT: (b"AM02",),
+    RejectReason.MISSING_RULE: (b"AM02",),
+    RejectReason.ROLLING_TOTAL: (b"AM14",),
+    RejectReason.LIMIT_EXCEEDED: (b"AM14",),
+    RejectReason.DECLINED: (b"MS03",),
+    RejectReason.DENIED: (b"DS04",),
+    RejectReason.CANCELLED: (b"DS02",),
+    RejectReason.SETTLE_BY_PASSED: (b"AB03",),
+    RejectReason.AFTER_CUSTOMER_CUTOFF: (b"TM01",),
+    RejectReason.AFTER_INTERBANK_CUTOFF: (b"TM01",),
+    RejectReason.BUSINESS_DAY_CLOSED: (b"TM01",),
+}
+"""The codes with which the gateway rejects a payment for the same cause as the ledger."""
+
 
 class MarkerFilter(Enum):
     """Which markers a query returns."""
@@ -52,3 +70,14 @@ def rejection_condition(payments: Table) -> ColumnElement[bool]:
         columns.id <= bytes(8) + b"\xff" * 24, columns.id.between(b"pacs.004", b"pacs.00:")
     )
     return and_(marker_condition(payments), has_id, has_note, has_uetr)
+
+
+def rejection_reason_condition(payments: Table, reason: RejectReason) -> ColumnElement[bool]:
+    """Return the SQL condition for the rejection markers whose code corresponds to a reason."""
+    notes = [(REJECTION_PREFIX + code).ljust(32, b"\0") for code in _ISO_CODES.get(reason, ())]
+    return and_(rejection_condition(payments), payments.c.request.in_(notes))
+
+
+def has_gateway_code(reason: RejectReason) -> bool:
+    """Return whether the gateway also rejects payments for this reason."""
+    return reason in _ISO_CODES

@@ -232,7 +232,7 @@ def _build_matcher(search_text: str) -> Callable[[IndexedPayment], bool]:
                 return True
             if (extract_uetr(payment.id) or "").startswith(prefix):
                 return True
-        texts = [payment.reference, *(party.name for party in parties)]
+        texts = [payment.reference, payment.gateway_reason, *(party.name for party in parties)]
         if (message := payment.message) is not None:
             texts += [message.end_to_end_id, message.reference]
             texts += [message.debtor.name, message.creditor.name]

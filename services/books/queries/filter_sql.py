@@ -11,6 +11,7 @@ from tallystick.services.books.database.markers import (
     MarkerFilter,
     marker_condition,
     rejection_condition,
+    rejection_reason_condition,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import ATTEST
@@ -39,6 +40,7 @@ def build_filter_conditions(
         conditions.append(payments.amount_minor >= query.amount_min)
     if query.amount_max is not None:
         conditions.append(payments.amount_minor <= query.amount_max)
+    conditions = admit_gateway_rejections(snapshot, viewer, query, conditions)
     if query.payer_bank is not None:
         conditions.append(bank_condition(snapshot, payments.payer, query.payer_bank))
     if query.issues:
@@ -48,7 +50,10 @@ def build_filter_conditions(
     if query.reason is not None:
         if query.reason in AML_REJECTION_REASONS and viewer.is_customer:
             return None
-        conditions.append(payments.reason == query.reason.number)
+        has_reason = payments.reason == query.reason.number
+        if should_show_gateway_rejections(viewer, query):
+            has_reason |= rejection_reason_condition(snapshot.tables.payments, query.reason)
+        conditions.append(has_reason)
     if query.markers is not MarkerFilter.ALL and query.status in (None, Status.REJECTED):
         is_payment = not_(marker_condition(snapshot.tables.payments))
         if should_show_gateway_rejections(viewer, query):
@@ -87,13 +92,22 @@ def find_last_listed_position(snapshot: ReadSnapshot, query: PaymentQuery) -> in
 def should_show_gateway_rejections(viewer: Viewer, query: PaymentQuery) -> bool:
     """Return whether a query for people returns the payments that the gateway rejected.
 
-    Only their bank can read their details, so other viewers get them only by id. The amount is in
-    the encrypted message, where no filter can reach it.
+    Only their bank can read their details, so other viewers get them only by id.
     """
-    if query.markers is not MarkerFilter.REJECTIONS:
-        return False
-    has_amount_filter = query.amount_min is not None or query.amount_max is not None
-    return not has_amount_filter and (viewer.staff_bank is not None or query.id is not None)
+    is_entitled = viewer.staff_bank is not None or query.id is not None
+    return query.markers is MarkerFilter.REJECTIONS and is_entitled
+
+
+def admit_gateway_rejections(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    query: PaymentQuery,
+    conditions: list[ColumnElement[bool]],
+) -> list[ColumnElement[bool]]:
+    """Exempt rejection markers from conditions that `gateway_rejections` checks in messages."""
+    if not (conditions and should_show_gateway_rejections(viewer, query)):
+        return conditions
+    return [or_(and_(*conditions), rejection_condition(snapshot.tables.payments))]
 
 
 def build_visibility_conditions(

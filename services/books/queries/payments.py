@@ -5,7 +5,6 @@ viewer's accounts, which feed event streams and webhooks.
 """
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Select, or_, select
@@ -15,7 +14,6 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
-from tallystick.services.books.database.markers import rejection_condition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.shard_access import (
     find_foreign_bank,
@@ -31,12 +29,14 @@ from tallystick.services.books.queries.account_history import (
 )
 from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.filter_sql import (
+    admit_gateway_rejections,
     build_filter_conditions,
     build_visibility_conditions,
     should_show_gateway_rejections,
 )
 from tallystick.services.books.queries.filters import ListView, PaymentQuery
 from tallystick.services.books.queries.gaps import require_known_state, require_unused_id
+from tallystick.services.books.queries.gateway_rejections import read_filtered_page
 from tallystick.services.books.queries.index_ranges import (
     PAYEE,
     PAYER,
@@ -113,13 +113,12 @@ def list_payments(
             return True
         return None
 
-    page = get_cached_page(snapshot, viewer, PAYMENTS, (), payment_query, find_rows, is_cache_valid)
-    if payment_query.asset is None or not should_show_gateway_rejections(viewer, payment_query):
-        return page
-    lines_in_asset = (
-        line for line in page.lines if line.asset and line.asset.code == payment_query.asset
-    )
-    return replace(page, lines=tuple(lines_in_asset))
+    def read_page(query: PaymentQuery) -> Page[IndexedPayment]:
+        return get_cached_page(snapshot, viewer, PAYMENTS, (), query, find_rows, is_cache_valid)
+
+    if should_show_gateway_rejections(viewer, payment_query):
+        return read_filtered_page(snapshot, payment_query, read_page)
+    return read_page(payment_query)
 
 
 def list_entries(snapshot: ReadSnapshot, viewer: Viewer, payment_query: PaymentQuery) -> Page[Line]:
@@ -263,21 +262,16 @@ def _build_search_ranges(
     asset_conditions: list[ColumnElement[bool]] = []
     if query.asset is not None:
         asset_conditions.append(columns.asset == lookup_asset_number(snapshot, query.asset))
-        # The real asset of a gateway's rejection is checked in its message.
-        if should_show_gateway_rejections(viewer, query):
-            asset_conditions = [
-                or_(*asset_conditions, rejection_condition(snapshot.tables.payments))
-            ]
+    asset_conditions = admit_gateway_rejections(snapshot, viewer, query, asset_conditions)
     if isinstance(counterparty, bytes):
         return _build_account_ranges(snapshot, query, counterparty, conditions, asset_conditions)
     conditions += asset_conditions
     if counterparty is not None:
-        conditions.append(
-            or_(
-                bank_condition(snapshot, columns.payer, counterparty),
-                bank_condition(snapshot, columns.payee, counterparty),
-            )
+        involves_bank = or_(
+            bank_condition(snapshot, columns.payer, counterparty),
+            bank_condition(snapshot, columns.payee, counterparty),
         )
+        conditions += admit_gateway_rejections(snapshot, viewer, query, [involves_bank])
     if not query.is_unsettled:
         index_condition_sets: Sequence[tuple[ColumnElement[bool], ...]] = (
             _issuance_conditions(snapshot, query) if query.issues else [()]
@@ -289,6 +283,8 @@ def _build_search_ranges(
             for index_conditions in index_condition_sets
         ]
     reasons = list_distinct_reasons(snapshot) if query.reason is None else [query.reason.number]
+    if query.reason is not None and should_show_gateway_rejections(viewer, query):
+        reasons = sorted({*reasons, RejectReason.SAME_ACCOUNT.number})  # that of markers
     return [
         payment_index_range(
             snapshot, (columns.reason == reason, unsettled_condition(snapshot)), conditions

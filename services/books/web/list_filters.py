@@ -14,7 +14,7 @@ from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_CODE
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.markers import MarkerFilter
+from tallystick.services.books.database.markers import MarkerFilter, has_gateway_code
 from tallystick.services.books.queries.filters import ListView, PaymentQuery
 from tallystick.services.books.web.formatting import Zone
 
@@ -145,7 +145,8 @@ def _apply_filter(
             reason = BY_CODE.get(text.upper())
             if reason is None:
                 return f"Unknown reason {text!r}."
-            return replace(payment_query, reason=reason, markers=MarkerFilter.NONE)
+            markers = payment_query.markers if has_gateway_code(reason) else MarkerFilter.NONE
+            return replace(payment_query, reason=reason, markers=markers)
         case "asset":
             if text.upper() in assets:
                 return replace(payment_query, asset=text.upper())

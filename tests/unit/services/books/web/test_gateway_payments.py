@@ -18,6 +18,7 @@ from tallystick.services.books.api import documents
 from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.history import search
 from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.books.queries import index_scan
 from tallystick.services.books.queries.bank_totals import count_rejections
@@ -29,6 +30,8 @@ from tallystick.services.iso.store.message_index import MessageIndexer, has_stal
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
 from tallystick.services.iso.store.search_tokens import SearchTokens
 from tallystick.services.iso.store.tables import MESSAGES
+from tallystick.services.personal_data.payee_directory import add_payees
+from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.wallet.history.entries import Entry, line_to_entry
@@ -46,7 +49,7 @@ from tests.books.gateway_day import (
     build_gateway_ledger,
     serve_gateway_books,
 )
-from tests.books.ledgers import ALDER, START_MS
+from tests.books.ledgers import ALDER, BIRCH, CEDAR, START_MS
 from tests.books.page_client import PageClient, PagesHarness
 from tests.books.queues import QueueScenario
 from tests.unit.network.iso20022.samples import IBAN
@@ -199,6 +202,24 @@ def test_pages_and_spreadsheets_never_show_marker_amount(harness, ledger, treasu
 def test_asset_filter_uses_rejected_message_currency(treasurer):
     assert "777.77" in treasurer.open("/payments?state=rejected&asset=USD").text
     assert "No payments match" in treasurer.open("/payments?state=rejected&asset=CHF").text
+
+
+def test_rejected_message_is_found_by_amount_bank_and_reason(ledger, tmp_path, monkeypatch):
+    monkeypatch.setattr(search, "GROUP_SIZE_MAX", 1)  # other rejections fill the first page
+    with serve_gateway_books(tmp_path, ledger) as harness:
+        payees = [Payee("Birch", ledger.birch.account, bic="BANKFRPP")]
+        harness.run(harness.database.write(add_payees, harness.vault, ALDER, payees, (), "test", 0))
+        treasurer = PageClient(harness).sign_in(harness.bank(ledger.alder))
+        for query, label in ("777.77", "SALE-4"), ("rc04", "SALE-4"), ("1250.75", "SALE-1"):
+            page = search_page(treasurer, query).text
+            assert (label in page, "SALE-5" in page) == (True, False), query
+        for query, is_found in {
+            f"bank={BIRCH}": True,
+            f"bank={CEDAR}": False,
+            "reason=UNKNOWN_CREDITOR": True,
+            "reason=AFTER_CUSTOMER_CUTOFF": False,
+        }.items():
+            assert ("777.77" in treasurer.open(f"/payments?{query}").text) == is_found, query
 
 
 def test_counts_and_fraud_inputs_omit_marker_transactions(harness, ledger):
