@@ -84,6 +84,7 @@ def build_payment_status_report(
     *,
     settled: datetime | None = None,
     entry: str | None = None,
+    derived_uetr: str | None = None,
 ) -> bytes:
     """Return a pacs.002.001.10 with the status of one payment.
 
@@ -95,6 +96,7 @@ def build_payment_status_report(
         response_id: The report's own message id.
         settled: When the payment settled.
         entry: The reference of the booked entry in statements.
+        derived_uetr: The UETR of an order that has none.
     """
     payment = _extract_original_payment(responder, message, order_number)
     ids = payment.ids
@@ -115,7 +117,7 @@ def build_payment_status_report(
             text_element("OrgnlInstrId", ids.instruction),
             text_element("OrgnlEndToEndId", ids.end_to_end),
             text_element("OrgnlTxId", ids.transaction),
-            text_element("OrgnlUETR", ids.uetr, 36),
+            text_element("OrgnlUETR", ids.uetr or derived_uetr, 36),
             text_element("TxSts", status, 4),
             _build_reason(
                 "StsRsnInf", responder, reason, ": ".join(filter(None, (payment.place, text)))
@@ -138,6 +140,7 @@ def build_order_status_report(
     now: datetime,
     response_id: str,
     entry_reference: str | None = None,
+    derived_uetr: str | None = None,
 ) -> bytes:
     """Return a pain.002 with the status of one order of a pain.001.
 
@@ -146,6 +149,8 @@ def build_order_status_report(
         order_number: The order's position in the customer's message, from 1.
         response_id: The report's own message id.
         entry_reference: The reference of the booked entry in statements.
+        derived_uetr: The UETR of an order that has none. Version 03 has no element for it, so it
+            goes into the 35 characters of `ClrSysRef`, without hyphens.
     """
     content = message.content
     if not isinstance(content, values.Initiation):
@@ -154,15 +159,17 @@ def build_order_status_report(
         )
     orders = [(batch.batch_id, order) for batch in content.batches for order in batch.orders]
     batch_id, selected_order = _get_nth_payment(orders, order_number if len(orders) > 1 else 1)
+    uetr, is_2009 = selected_order.ids.uetr or derived_uetr, message.name == PAIN_001_2009
     transaction = parent_element(
         "TxInfAndSts",
         text_element("StsId", str(order_number)),
         text_element("OrgnlInstrId", selected_order.ids.instruction),
         text_element("OrgnlEndToEndId", selected_order.ids.end_to_end),
-        text_element("OrgnlUETR", selected_order.ids.uetr, 36),
+        text_element("OrgnlUETR", None if is_2009 else uetr, 36),
         text_element("TxSts", status.status, 4),
         _build_pain002_reason(responder, message, status.reason, status.text),
         text_element("AcctSvcrRef", entry_reference),
+        text_element("ClrSysRef", uetr.replace("-", "") if uetr and is_2009 else None),
     )
     batch = parent_element(
         "OrgnlPmtInfAndSts", text_element("OrgnlPmtInfId", batch_id), transaction

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
-from aiohttp import web
+from aiohttp import MultipartWriter, web
 from prometheus_client import CollectorRegistry
 
 from tallystick.common import tracing
@@ -33,6 +33,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.server.http import common_routes
 from tallystick.server.http.access_control import AccessControl
+from tallystick.server.http.content_negotiation import choose_media_type
 from tallystick.server.http.error_responses import ErrorStyle
 from tallystick.server.http.metrics import METRICS_MEDIA_TYPES, metrics_response
 from tallystick.server.http.middleware import PRINCIPAL, MiddlewareDependencies, make_application
@@ -58,6 +59,7 @@ from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.secret_file import read_secret_text
 
 XML: Final = "application/xml"
+MULTIPART: Final = "multipart/mixed"
 POLL_INTERVAL_S: Final = 1.0
 """Interval at which a waiting request polls for its payment's outcome if it is not notified."""
 FIRST_POLL_S: Final = 5.0
@@ -169,7 +171,7 @@ def _grant_implied_scope(
     "iso_take",
     "POST /v1/iso20022",
     frozenset({Scope.GATEWAY}),
-    media_types=(XML,),
+    media_types=(XML, MULTIPART),
     refusals=(RejectReason.BAD_REQUEST, RejectReason.OVERSIZED, RejectReason.NOT_READY),
 )
 async def _submit_messages(request: web.Request) -> web.Response:
@@ -193,16 +195,18 @@ async def _submit_messages(request: web.Request) -> web.Response:
         if not result.repeated:  # the worker passes the responses on, which saves a read
             timeout_s = min(FIRST_POLL_S, parts.answer_s)
             if responses := await parts.answers.wait_for_final_responses(result.numbers, timeout_s):
-                return _xml_response(responses)
+                return _build_response(request, responses)
         numbers = [*result.repeated, *result.numbers]
-        return _xml_response(await _await_responses(parts, numbers, deadline_s - time.monotonic()))
+        return _build_response(
+            request, await _await_responses(parts, numbers, deadline_s - time.monotonic())
+        )
 
 
 @ROUTES.add(
     "iso_answers",
     "GET /v1/iso20022/{uetr}",
     frozenset({Scope.GATEWAY, Scope.READ_OWN}),
-    media_types=(XML,),
+    media_types=(XML, MULTIPART),
     refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_FOUND, RejectReason.NOT_READY),
 )
 async def _get_status_reports(request: web.Request) -> web.Response:
@@ -228,7 +232,7 @@ async def _get_status_reports(request: web.Request) -> web.Response:
         reports = [] if report is None else [report]
     if not reports:
         raise Refused(RejectReason.NOT_FOUND, f"no payment with UETR {uetr} has been received")
-    return _xml_response(reports)
+    return _build_response(request, reports)
 
 
 async def _load_latest_reports(
@@ -269,8 +273,17 @@ async def _await_responses(
     return await parts.answers.read_contents(numbers)
 
 
-def _xml_response(messages: Sequence[bytes]) -> web.Response:
-    """Build an XML response. Multiple messages are wrapped in an `<Answers>` element."""
+def _build_response(request: web.Request, messages: Sequence[bytes]) -> web.Response:
+    """Return one MIME part per message if the client prefers that. Otherwise return XML, in which
+    multiple messages are wrapped in an `<Answers>` element.
+    """
+    if choose_media_type(request.headers, (XML, MULTIPART)) == MULTIPART:
+        if not messages:  # RFC 2046 requires at least one part
+            return web.Response(status=204)
+        writer = MultipartWriter("mixed")
+        for message in messages:
+            writer.append(message, {"Content-Type": XML})
+        return web.Response(body=writer)
     if len(messages) == 1:
         return web.Response(body=messages[0], content_type=XML)
     documents = [message.partition(DECLARATION_END)[2] for message in messages]

@@ -7,6 +7,7 @@ import uuid
 from collections import Counter
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import asynccontextmanager
+from email import message_from_bytes
 from pathlib import Path
 from unittest.mock import AsyncMock
 
@@ -33,7 +34,7 @@ from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data import vault
 from tallystick.testing import running_network
 from tallystick.wallet.transport.endpoints import Silent
-from tests.e2e.gateway import execute_sql, run_gateway
+from tests.e2e.gateway import build_customer_file, build_message, execute_sql, run_gateway
 from tests.work_counts import count_work
 
 PER_BATCH = {
@@ -92,9 +93,15 @@ async def serve_payer(payer: LocalGateway, folder: Path, works: bool = True, **s
         await hub.database.write(activate_list, version, b"")
         port = await hub.gateway.server.start("127.0.0.1", 0)
 
-        async def post(*texts):
+        async def post(*texts, accept="*/*"):
             body = f"<All>{''.join(texts)}</All>"
-            async with session.post(f"https://127.0.0.1:{port}/v1/iso20022", data=body) as response:
+            async with session.post(
+                f"https://127.0.0.1:{port}/v1/iso20022", data=body, headers={"Accept": accept}
+            ) as response:
+                if response.content_type == accept:
+                    head = f"Content-Type: {response.headers['Content-Type']}\r\n\r\n"
+                    parts = message_from_bytes(head.encode() + await response.read()).get_payload()
+                    return [part.get_payload(decode=True) for part in parts]
                 return f"{response.status} {response.headers.get('Retry-After')} {await response.text()}"
 
         task = asyncio.create_task(hub.gateway.worker.run() if works else asyncio.sleep(0))
@@ -242,3 +249,18 @@ async def test_payment_whose_party_is_erased_on_the_way_is_not_paid_unscreened(p
             await running._parts.inquiries.ledger.before.find_earlier_transactions([row.key]) == {}
         )
         assert await hub.database.read(message_store.read_backlog) == (0, None)
+
+
+async def test_each_order_gets_its_own_document_with_a_uetr_for_inquiries(payer, tmp_path):
+    file = build_customer_file(uuid.uuid4().hex, "1.00", "2.00")
+    async with serve_payer(payer, tmp_path) as (_, post):
+        documents = await post(file, accept="multipart/mixed")
+        assert len(documents) == 2
+        assert "<Answers>" in await post(file)
+        for document in documents:
+            (report,) = messages.read([document])
+            uetr = report.content.payments[0].original.ids.uetr
+            request = build_message(uetr, "pacs.028.001.03").replace("M-1", uetr[:8])
+            assert "<TxSts>ACSC<" in await post(
+                request.replace("pacs.008.001.08", "pain.001.001.09")
+            )

@@ -16,6 +16,7 @@ from tallystick.network.iso20022 import status_writer
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.versions import PAIN_001_2009
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.corruption_notice import build_corruption_notice
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
@@ -390,23 +391,24 @@ class GatewayResponses:
             # the recorded one.
             detail = "warning" if verdict.is_warning else verdict.reason or ""
             message_id = response_message_id(row.key, verdict.status + detail)
-            content = self._build_status_report(message, verdict, now, message_id)
+            content = self._build_status_report(row.key, message, verdict, now, message_id)
             replies.append(
                 Reply(row, verdict.status, message_id, content, verdict, get_uetr(message))
             )
         return replies
 
     def _build_status_report(
-        self, message: Message, verdict: Verdict, now: datetime, message_id: str
+        self, key: bytes, message: Message, verdict: Verdict, now: datetime, message_id: str
     ) -> bytes:
         """Return the pacs.002 or pain.002 that reports a payment's status."""
         writer = self._writer
         entry = verdict.entry
+        uetr = parsed.uetr if message.order and (parsed := parse_uetr_id(key)) else None
         settled_at = verdict.settlement_time
         status = status_writer.Status(verdict.status, verdict.reason, verdict.text)
         if self._should_use_pain_002(message):
             return status_writer.build_order_status_report(
-                writer, message, message.order, status, now, message_id, entry
+                writer, message, message.order, status, now, message_id, entry, uetr
             )
         return status_writer.build_payment_status_report(
             writer,
@@ -417,6 +419,7 @@ class GatewayResponses:
             message_id,
             settled=settled_at,
             entry=entry,
+            derived_uetr=uetr,
         )
 
     def _should_use_pain_002(self, message: Message) -> bool:

@@ -12,13 +12,15 @@ from tallystick.services.books.database.store.approvals import (
     StoredApproval,
     build_signed_transaction,
 )
-from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.messages.payment_status import Verdict, ledger_rejection_status
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals, commit_to_message
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
+from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import run_batch_signing
+from tallystick.wallet.reads.limit_check import fetch_limit_check
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +38,8 @@ class ApprovalStage:
     ) -> dict[int, list[RoutedPayment]]:
         """Give approved payments their approvals, and longer deadlines to those that need one.
 
-        Returns them by the payee's bank. One that cannot have such a deadline goes to `unpayable`.
+        Returns them by the payee's bank. One that cannot have such a deadline, or that the
+        account's limits would reject, goes to `unpayable`.
         """
         requests = self.approvals
         approved = {}
@@ -50,13 +53,14 @@ class ApprovalStage:
         large = await requests.select_large(
             {item.row.number: item.amount for item in routed if item.row.number not in approved}
         )
+        rejections = await self._check_limits([item for item in routed if item.row.number in large])
         result: dict[int, list[RoutedPayment]] = defaultdict(list)
         for payment in routed:
             if payment.row.number not in large:
                 approval = approved.get(payment.row.number)
                 result[payment.route.bank].append(replace(payment, approval=approval))
                 continue
-            terms = await self.signing.compute_terms(
+            terms = rejections.get(payment.row.number) or await self.signing.compute_terms(
                 payment.message, payment.amount.currency, payment.terms.now_ms, requests.validity_ms
             )
             if isinstance(terms, Verdict):
@@ -66,6 +70,22 @@ class ApprovalStage:
                     replace(payment, terms=terms, needs_approval=True)
                 )
         return result
+
+    async def _check_limits(self, routed: Sequence[RoutedPayment]) -> dict[int, Verdict]:
+        """Return, by message number, the rejection that the ledger's limits would give now."""
+        if not routed:
+            return {}
+        wallet = self.signing.wallet
+        try:
+            check = await fetch_limit_check(wallet.reader, wallet.terms, wallet.account)
+        except WalletError:  # the ledger still applies them after the approval
+            return {}
+        rejections = {}
+        for payment in routed:
+            amount, may_hold = payment.amount, payment.terms.may_hold
+            if refusal := check.find_refusal(amount.currency, amount.minor, may_hold=may_hold):
+                rejections[payment.row.number] = ledger_rejection_status(refusal.reason)
+        return rejections
 
     async def request(self, bank: int, routed: Sequence[RoutedPayment]) -> None:
         """Sign payments with a commitment to their messages, and list them for approval."""

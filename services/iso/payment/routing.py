@@ -52,6 +52,10 @@ idle network produces a block at least once a minute.
 _BOOKS_BEHIND: Final = Verdict(
     PENDING, None, "The original payment was not found, but the books service is still catching up."
 )
+_OWN_CUSTOMER: Final = gateway_rejection_status(
+    "AG01",
+    "The creditor is a customer of this bank and has no ledger account. Book the payment in the bank's own system.",
+)
 
 
 class DirectoryMatch(NamedTuple):
@@ -129,6 +133,12 @@ class DirectoryRouter:
                 route = rejection or _resolve_order_route(target, directory)
             else:
                 route = _resolve_route(target, directory)
+            is_unlisted = isinstance(route, Verdict) and route.reason == UNKNOWN_BANK
+            is_internal = target.via is None and is_same_bank(
+                target.creditor_agent, self._own_agent
+            )
+            if is_unlisted and is_internal:
+                route = _OWN_CUSTOMER
             if isinstance(message.content, Return):
                 bank = route.bank if isinstance(route, Route) else None
                 route = await self._books.run_query(

@@ -12,6 +12,7 @@ never change, so the pages are consistent and a repeated report has the same ids
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from datetime import date, datetime, timedelta
+from functools import partial
 from hashlib import sha256
 from typing import Final
 from zoneinfo import ZoneInfo
@@ -54,6 +55,7 @@ from tallystick.services.books.queries.name_lookup import (
     require_readable_account,
 )
 from tallystick.services.books.queries.periods import get_block_time_ms
+from tallystick.services.iso.reports.blocked_funds import read_blocked_minor
 from tallystick.services.iso.reports.booked_balances import count_unknown_entries, fetch_balances
 from tallystick.services.iso.reports.pending_entries import (
     PendingCursor,
@@ -104,6 +106,8 @@ class _ReportSpec:
 
     name: str
     report_id: str
+    message_prefix: str
+    """Differs for each request, or a hub would discard the response as a duplicate."""
     account: Account
     holder: bytes
     money: Money
@@ -113,6 +117,7 @@ class _ReportSpec:
     first_height: int
     last_height: int
     original_query: OriginalQuery | None
+    day_end_ms: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,7 +192,7 @@ class Reporter:
                 balances = _build_balances(
                     spec, report_page, opening_minor, balance_minor, page_number == 1, is_last
                 )
-                message_id = f"{spec.report_id}-{page_number}"
+                message_id = f"{spec.message_prefix}-{page_number}"
                 report = Report(
                     spec.name,
                     message_id,
@@ -282,14 +287,12 @@ class Reporter:
             closed_ms = get_block_time_ms(snapshot, period.last_height)
             last_ms = max(begin_ms, closed_ms, min(period.end_ms - 1, snapshot.as_of.time_ms))
             request_id = "" if original_query is None else original_query.message_id
-            id_input = (
-                f"{message_name} {account.hex()} {asset.code} {period.last_height} "
-                f"{report_date} {request_id}"
-            ).encode()
-            digest = sha256(genesis_hash(snapshot.genesis) + id_input).hexdigest()[:12]
+            subject = f"{account.hex()} {asset.code} {period.last_height}"
+            derive_id = partial(_derive_report_id, snapshot, message_name, subject, report_date)
             spec = _ReportSpec(
                 message_name,
-                f"{message_name[5:8]}-{report_date:%Y%m%d}-{digest}",
+                derive_id("" if message_name == STATEMENT else request_id),
+                derive_id(request_id),
                 account_side.account_with_currency(asset.code),
                 account,
                 Money(asset.code, asset.exponent),
@@ -299,6 +302,7 @@ class Reporter:
                 period.first_height,
                 period.last_height,
                 original_query,
+                period.end_ms,
             )
             specs.append(spec)
         return sorted(specs, key=lambda spec: spec.money.currency)
@@ -333,6 +337,10 @@ class Reporter:
         closing_minor, spendable_minor = fetch_balances(
             snapshot, *account_and_asset, spec.last_height
         )
+        blocked_minor = read_blocked_minor(
+            snapshot, spec.holder, spec.money.currency, spec.last_height, spec.day_end_ms
+        )
+        spendable_minor = max(0, spendable_minor - blocked_minor)
         return _Page(entries, next_cursor, opening_minor, closing_minor, spendable_minor)
 
     def _fetch_booked_entries(
@@ -354,6 +362,14 @@ class Reporter:
             entries += [item.entry for item in booked]
             query = query.next(page)
         return entries, None if query is None else query.after
+
+
+def _derive_report_id(
+    snapshot: ReadSnapshot, message_name: str, subject: str, day: date, request_id: str
+) -> str:
+    text = f"{message_name} {subject} {day} {request_id}"
+    digest = sha256(genesis_hash(snapshot.genesis) + text.encode()).hexdigest()[:12]
+    return f"{message_name[5:8]}-{day:%Y%m%d}-{digest}"
 
 
 def _latest_business_date(

@@ -30,8 +30,9 @@ from tallystick.services.books.queries.business_dates import (
     find_assets_with_calendar,
     get_business_date,
 )
-from tallystick.services.books.queries.name_lookup import bank_name
+from tallystick.services.books.queries.name_lookup import bank_name, lookup_account_bank
 from tallystick.services.iso.reports.account_ids import short_account_number
+from tallystick.services.iso.reports.blocked_funds import find_seized_payment
 from tallystick.services.iso.reports.booked_balances import booked_balance_change_minor
 
 _NOTES: Final[dict[int | None, str]] = {SEIZE: "Seizure", REDEEM: "Redemption"}
@@ -225,6 +226,8 @@ def build_entries(
         elif not (details.ids.uetr and all(getattr(details, name) for name in _SIDE_FIELDS)):
             from_ledger = _build_ledger_details(line, amount_minor, sides)
             details = _fill_missing_details(details, from_ledger)
+        if has_details and _get_transaction_kind(line) == SEIZE:
+            details = _add_seized_references(snapshot, data_source, line, details)
         note = _get_entry_note(line)
         if payment in withheld:  # The hub must not find a customer to credit.
             details = replace(details, creditor_account=None, family="OTHR")
@@ -234,6 +237,25 @@ def build_entries(
         awaits_details = payment is not None and withheld.get(payment, False)
         entries.append(BookedEntry(line, sides[line.account], entry, awaits_details))
     return entries
+
+
+def _add_seized_references(
+    snapshot: ReadSnapshot, data_source: ReportDataSource, line: Line, details: Details
+) -> Details:
+    """Give a seizure the ids of its payment, but not the parties, whom the hub must not credit."""
+    seized = find_seized_payment(snapshot, line.place.position)
+    if seized is None or seized.bank != lookup_account_bank(snapshot, line.account):
+        return details
+    payer = seized.payer, lookup_account_bank(snapshot, seized.payer)
+    # An outgoing payment's message is found without its payee.
+    payment = ReportedPayment(
+        seized.payment, *payer, seized.account, seized.bank, seized.asset, seized.amount_minor
+    )
+    stored = data_source.messages(snapshot.connection, [payment]).get(payment)
+    original = Details() if stored is None else extract_details(*stored)
+    parsed_id = parse_uetr_id(seized.payment)
+    ids = replace(original.ids, uetr=parsed_id.uetr if parsed_id else None)
+    return replace(details, ids=ids, message_id=original.message_id, batch_id=original.batch_id)
 
 
 def _format_entry_reference(line: Line) -> str:
@@ -296,7 +318,7 @@ def _build_ledger_details(
 
 def _fill_missing_details(from_message: Details, from_ledger: Details) -> Details:
     """Fill in the accounts, banks and derived UETR that a message lacks, from the ledger."""
-    if from_message.ids.transaction and not from_message.ids.uetr:  # as in an unapplied credit
+    if not from_message.ids.uetr:
         ids = replace(from_message.ids, uetr=from_ledger.ids.uetr)
         from_message = replace(from_message, ids=ids)
     return replace(

@@ -15,7 +15,7 @@ from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.status_writer import Status
 from tallystick.network.iso20022.values import Account
-from tests.unit.network.iso20022.samples import IBAN, parse_single_message, sample_document
+from tests.unit.network.iso20022.samples import IBAN, UETR, parse_single_message, sample_document
 from tests.unit.network.iso20022.status_samples import (
     NOW,
     ROUTING_NUMBER_WRITER,
@@ -57,13 +57,14 @@ def parse_pain_002(name: str, content: bytes):
 def test_order_gets_matching_pain_002_version(name: str, report: str, by: RespondingBank) -> None:
     status = Status("RJCT", "AM04", LONG.strip())
     content = status_writer.build_order_status_report(
-        by, parse_single_message(sample_document(name)), 2, status, NOW, "A-1"
+        by, parse_single_message(sample_document(name)), 2, status, NOW, "A-1", "7-0", UETR
     )
     status_report = parse_pain_002(report, content)
     assert status_report.orgnl_grp_inf_and_sts.orgnl_msg_id == "M-1"
     [batch] = status_report.orgnl_pmt_inf_and_sts
     [order] = batch.tx_inf_and_sts
     assert (batch.orgnl_pmt_inf_id, order.sts_id, order.orgnl_end_to_end_id) == ("B-1", "2", "E-1")
+    assert (order.clr_sys_ref or order.orgnl_uetr).replace("-", "") == UETR.replace("-", "")
     assert status_writer.parse_status(content) == status
 
 

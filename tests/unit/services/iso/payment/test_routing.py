@@ -166,3 +166,8 @@ async def test_order_debiting_another_banks_account_is_refused(route_payee):
         await route_payee(make_order(LISTED_IBAN, debtor_iban=LISTED_IBAN, bank=""), own=french)
         == "AC02"
     )
+
+
+async def test_order_to_own_hub_customer_is_not_blamed_on_an_unknown_bank(route_payee):
+    for bic, reason in ("BANKDEFFXXX", "AG01"), ("NEWBDEFF", "RC04"):
+        assert await route_payee(make_order(OTHER_GERMAN_IBAN, agent_xml("CdtrAgt", bic))) == reason

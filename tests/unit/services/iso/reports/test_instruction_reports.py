@@ -57,7 +57,10 @@ def test_entries_add_up_to_ledger_balance(populated_books, validate_xml):
         for page in fetch_pages(populated_books, holder, None, INTRADAY_REPORT):
             validate_xml(etree.tostring(page.root))
             assert page.balances["OPBD"] + sum(page.moved) == page.balances["ITBD"]
-            assert page.balances["ITAV"] == fake_ledger().balance(holder, page.currency)
+            blocked_minor = 200_00 * ((holder, page.currency) == (scenario.alice, "USD"))
+            assert page.balances["ITAV"] + blocked_minor == fake_ledger().balance(
+                holder, page.currency
+            )
             references = find_texts(page.root, "NtryRef")
             assert len(set(references)) == len(references)
 
@@ -74,7 +77,8 @@ def test_authorization_is_pending_until_captured(populated_books):
         ("Authorization awaiting capture", -33_00),
     ]
     # The split that is held for review reserves 800.00, and is shown to neither side.
-    assert payer.balances["ITBD"] - payer.balances["ITAV"] == 33_00 + 800_00
+    # The authority's order still blocks 200.00.
+    assert payer.balances["ITBD"] - payer.balances["ITAV"] == 33_00 + 800_00 + 200_00
     assert (payee.moved, payee.pending) == ([10_00, 1, 95_00], [33_00])
     assert usd_pages(populated_books, scenario.alice, NOTIFICATION)[0].pending == []
 

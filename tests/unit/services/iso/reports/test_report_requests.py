@@ -167,3 +167,14 @@ def test_unsupported_report_request_is_refused_with_reason(
     assert body.findtext(".//{*}RjctgPtyRsn") == code
     assert said in body.findtext(".//{*}RsnDesc")
     assert body.findtext(".//{*}ErrLctn").startswith("AcctRptgReq/RptgReq[1]/")
+
+
+def test_statement_keeps_its_id_in_responses_to_different_requests(populated_books):
+    first, second = (
+        fetch_responses(populated_books, make_request().replace("<MsgId>", f"<MsgId>{prefix}"))[0][
+            1
+        ]
+        for prefix in "AB"
+    )
+    assert first.find(".//{*}Stmt/{*}Id").text == second.find(".//{*}Stmt/{*}Id").text
+    assert first.findtext(".//{*}MsgId") != second.findtext(".//{*}MsgId")
