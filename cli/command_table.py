@@ -50,6 +50,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
                 "badge": Entry("request.commands:badge"),
                 "history": Entry("account.history:history"),
                 "limits": Entry("waiting.commands:limits"),
+                "set-limit-signers": Entry("account.signing_limits:set_limit_signers"),
                 "set-signing-limits": Entry("account.signing_limits:set_signing_limits"),
                 "signing-limits": Entry("account.signing_limits:show_signing_limits"),
                 "statement": Entry("account.history:statement"),

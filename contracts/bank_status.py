@@ -7,12 +7,18 @@ it by default. Payments meet the status as a restriction on each account, in `am
 from collections.abc import Iterator
 from typing import Final
 
+from msgspec import msgpack
+
 from tallystick.contracts.roles import get_role_holder, is_governor
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.bank_records import BankFlag
 from tallystick.network.proofs.governance_records import GOVERNOR, SUCCESSOR
 from tallystick.network.wire import transactions as kinds
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.banks import BankAction
+
+RECOVERED: Final = b"recovered/"
+"""+ a suspended bank (u32) → `[1, height]` of the recovery of its root keys."""
 
 _ALLOWED_WHILE_SUSPENDED: Final = (
     kinds.Appoint,
@@ -24,6 +30,7 @@ _ALLOWED_WHILE_SUSPENDED: Final = (
     kinds.Redeem,
     kinds.ReplaceSeed,
     kinds.Resolve,
+    kinds.SetLimitSigners,
     kinds.SetSigningLimits,
 )
 """`Issue` and `Redeem` are then declined like payments. The others move none of the bank's funds,
@@ -59,7 +66,9 @@ def find_status_error(
     network role or an asset, prevents a transaction. Return None if it does not.
     """
     ignored_flags = 0 if isinstance(transaction, kinds.OpenAccount) else int(BankFlag.LEAVING)
-    if _is_allowed_while_suspended(transaction):
+    if _is_allowed_while_suspended(transaction) or _is_containment(
+        working_set, transaction, sender.participant
+    ):
         ignored_flags |= BankFlag.SUSPENDED
     if isinstance(transaction, kinds.Resolve):  # a capturer may be holding another bank's funds
         ignored_flags |= BankFlag.LEFT
@@ -71,6 +80,27 @@ def find_status_error(
         if reason := find_inactive_reason(working_set, bank):
             return reason
     return None
+
+
+def track_recovery(working_set: WorkingSet, change: kinds.ChangeBank) -> None:
+    """Record whether a bank's root keys were recovered during its current suspension."""
+    if not working_set.level.restricts_after_recovery:
+        return
+    key = RECOVERED + change.bank.to_bytes(4, "big")
+    if not is_suspended(working_set, change.bank):
+        working_set.delete(key)
+    elif change.action == BankAction.COMPLETE_RECOVERY:
+        working_set.written_records[key] = msgpack.encode((1, working_set.height))
+
+
+def _is_containment(working_set: WorkingSet, transaction: kinds.Transaction, bank: int) -> bool:
+    """Return whether a recovered bank restricts one of its accounts, or replaces its keys."""
+    restricts = isinstance(transaction, kinds.Restrict) and not transaction.by_authority
+    return (
+        working_set.level.restricts_after_recovery
+        and (restricts or isinstance(transaction, kinds.ReplaceKeys))
+        and working_set.record(RECOVERED + bank.to_bytes(4, "big")) is not None
+    )
 
 
 def _is_takeover(working_set: WorkingSet, transaction: kinds.Transaction) -> bool:

@@ -11,7 +11,12 @@ from typing import Final
 from tallystick.common.errors import require_present
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import ROOT_SERIAL, ROOT_TIER
-from tallystick.contracts.bank_status import find_inactive_reason, get_bank_flags, is_suspended
+from tallystick.contracts.bank_status import (
+    find_inactive_reason,
+    get_bank_flags,
+    is_suspended,
+    track_recovery,
+)
 from tallystick.contracts.governance import read_added_assets
 from tallystick.contracts.key_history import read_recovery, write_recovery
 from tallystick.contracts.key_recovery import find_recovery_error, install_recovered_keys
@@ -83,6 +88,7 @@ def change_bank(working_set: WorkingSet, change: ChangeBank, sender: Account) ->
         working_set.delete(departure_key(change.bank))
     if change.action == BankAction.ADMIT or change.action in STATUS_ACTIONS:
         _write_bank_entry(working_set, change)
+    track_recovery(working_set, change)
     recovery = read_recovery(working_set, change.bank)
     new_recovery = apply_recovery_change(recovery, change, working_set.time_ms)
     if new_recovery != recovery:

@@ -102,6 +102,24 @@ def allow_attester_block(
     _write_bucket(working_set, key, (*entries, BlockablePayment(tag, asset, amount_minor)))
 
 
+def allow_queued_payment_block(
+    working_set: WorkingSet, payer_id: bytes, asset: str, amount_minor: int, digest: bytes
+) -> None:
+    """Let the attester block the amount of a queued payment that ends while it is paused.
+
+    From level 9, the free funds must cover it now. None of them belong to an unfunded payment.
+    """
+    needs_funds = working_set.level.blocks_only_funded
+    if not needs_funds or amount_minor <= _compute_free_minor(working_set, payer_id, asset):
+        allow_attester_block(working_set, payer_id, asset, amount_minor, digest)
+
+
+def _compute_free_minor(working_set: WorkingSet, account_id: bytes, asset: str) -> int:
+    account = require_present(working_set.accounts[account_id], "a blocked account is missing")
+    profile = working_set.controls.get_or_create_profile(account_id, asset)
+    return account.balance(asset) - profile.blocked_minor
+
+
 def use_attester_block(working_set: WorkingSet, block: Restrict) -> RejectReason | None:
     """Use up the permission for a block whose reference is a payment's digest, or return why not.
 
@@ -111,9 +129,7 @@ def use_attester_block(working_set: WorkingSet, block: Restrict) -> RejectReason
     permission = next((entry for entry in entries if entry[:2] == (tag, block.asset)), None)
     if permission is None or block.amount_minor > permission.amount_minor:
         return RejectReason.NOT_PERMITTED
-    holder = require_present(working_set.accounts[block.holder], "a blocked account is missing")
-    profile = working_set.controls.get_or_create_profile(block.holder, block.asset)
-    if block.amount_minor > holder.balance(block.asset) - profile.blocked_minor:
+    if block.amount_minor > _compute_free_minor(working_set, block.holder, block.asset):
         return RejectReason.INSUFFICIENT_FUNDS
     _write_bucket(working_set, key, tuple(entry for entry in entries if entry is not permission))
     return None

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 from tallystick.common.errors import invariant
 from tallystick.contracts.aml.control_state import HELD, SENT
-from tallystick.contracts.blocked_amounts import allow_attester_block, charge_for_restrictions
+from tallystick.contracts.blocked_amounts import allow_queued_payment_block, charge_for_restrictions
 from tallystick.contracts.hold_terms import UNCOUNTED, HoldTerms, pop_hold_terms
 from tallystick.contracts.limit_release import release_usage
 from tallystick.contracts.pauses import delete_pause, is_paused
@@ -41,7 +41,7 @@ def close_pending_payment(
             charge_for_restrictions(working_set, payer_id, len(unpaid))
             if not is_blocked:
                 ((asset, amount_minor),) = unpaid.items()
-                allow_attester_block(working_set, payer_id, asset, amount_minor, digest)
+                allow_queued_payment_block(working_set, payer_id, asset, amount_minor, digest)
         if was_held:
             terms = pop_hold_terms(working_set, payer_id, digest)
     delete_pause(working_set, payer_id, digest)

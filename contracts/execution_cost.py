@@ -133,6 +133,8 @@ EXTRA_COSTS: Final[dict[type[Transaction], int | Callable[[Any], int]]] = {
     Instruction: lambda tx: 2 * WORK_PAYMENT_ENDS + WORK_LEG * len(tx.legs),
     kinds.SetCalendar: lambda tx: 2 * WORK_PAYMENT_ENDS + WORK_RECORD * len(tx.days),
     kinds.SetSigningLimits: lambda tx: WORK_RECORD * (1 + len(tx.limits)),
+    kinds.SetLimitSigners: lambda tx: WORK_RECORD + len(tx.keys),
+    kinds.UnlinkCustomer: 2 * WORK_PAYMENT_ENDS,
     kinds.ChangeBank: lambda tx: 2 * WORK_PAYMENT_ENDS + len(tx.keys),
     kinds.Appoint: lambda tx: WORK_RECORD * (len(tx.deciders) + len(tx.two_above)),
 }

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from tallystick.common.errors import require_present
 from tallystick.contracts.authorization import ROOT_SERIAL
-from tallystick.contracts.state import WorkingSet, decode_record
+from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.governance_records import (
     KEY_ORIGIN_RECORD,
     NOTICE_MS,
@@ -43,6 +43,12 @@ def is_signed_by_two_people(working_set: WorkingSet, transaction: Transaction) -
     )
 
 
+def is_counted_as_root(working_set: WorkingSet, account_id: bytes, account: Account) -> bool:
+    """Return whether an account is its bank's root account, or still counts as it."""
+    until_ms = read_key_origin(working_set, account_id).same_as_root_until_ms
+    return account.serial == ROOT_SERIAL or working_set.time_ms < until_ms
+
+
 def are_both_the_root(working_set: WorkingSet, first_id: bytes, second_id: bytes) -> bool:
     """Return whether each account is one bank's root account, or still counts as it."""
     if not working_set.level.binds_grants:
@@ -50,8 +56,7 @@ def are_both_the_root(working_set: WorkingSet, first_id: bytes, second_id: bytes
     banks = set()
     for account_id in (first_id, second_id):
         account = require_present(working_set.accounts[account_id], "an approver has no account")
-        until_ms = read_key_origin(working_set, account_id).same_as_root_until_ms
-        if account.serial != ROOT_SERIAL and until_ms <= working_set.time_ms:
+        if not is_counted_as_root(working_set, account_id, account):
             return False
         banks.add(account.participant)
     return len(banks) == 1

@@ -31,7 +31,7 @@ from tallystick.network.proofs.governance_records import (
     RoleRecord,
     appointment_key,
 )
-from tallystick.network.proofs.signing_limits import signing_limits_key
+from tallystick.network.proofs.signing_limits import limit_signers_key, signing_limits_key
 from tallystick.network.proofs.state_records import KEY_ORIGIN
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
@@ -79,6 +79,8 @@ def install_recovered_keys(working_set: WorkingSet, change: ChangeBank) -> None:
         threshold=change.threshold,
     )
     working_set.delete(signing_limits_key(root_id))
+    if working_set.level.names_signers:
+        working_set.delete(limit_signers_key(root_id))
     install_keys(working_set, replacement, root)
     if working_set.level.binds_grants:
         working_set.delete(KEY_ORIGIN + root_id)

@@ -1,11 +1,10 @@
-"""The contracts that set limit rows and bank roles, and that group accounts into customers.
+"""The contract that sets limit rows and bank roles.
 
 A bank's rows only add to the network's, so a bank can tighten a limit but never loosen one.
 """
 
 from msgspec.structs import replace
 
-from tallystick.common.errors import require_present
 from tallystick.contracts import outcomes
 from tallystick.contracts.aml.measures import MEASURES, find_row_error
 from tallystick.contracts.attestations import is_endorsed
@@ -36,9 +35,8 @@ from tallystick.network.proofs.governance_records import (
     RoleRecord,
     setting_digest,
 )
-from tallystick.network.wire import bounds
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy, LinkCustomer
+from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy
 from tallystick.network.wire.transactions.controls import LimitSet
 
 
@@ -162,38 +160,3 @@ def _write_limit_set(
     working_set.written_records[policy_key(bank, limit_set.asset)] = POLICY_RECORD.encode(
         replace(policy, tiers=tiers)
     )
-
-
-def link_customer(working_set: WorkingSet, transaction: LinkCustomer, sender: Account) -> Decision:
-    """Assign accounts of the sender's bank to a customer, and add their totals to the customer's.
-
-    An account never leaves its customer, or regrouping would reset a total or escape a restriction.
-    Linking it to the same customer again has no effect. Rejects with the first that applies of
-    NOT_PERMITTED, ALREADY_LINKED, TOO_MANY_ACCOUNTS and TOO_MANY_COUNTERS.
-    """
-    controls = working_set.controls
-    for holder_id in transaction.holders:
-        holder = working_set.accounts[holder_id]
-        is_customer = holder is not None and holder.serial != ROOT_SERIAL
-        if not (
-            is_customer and may_manage_account(working_set, transaction.account, sender, holder_id)
-        ):
-            return outcomes.NOT_PERMITTED
-    states = {holder_id: controls.get_account_state(holder_id) for holder_id in transaction.holders}
-    if any(state.customer not in (b"", transaction.customer) for state in states.values()):
-        return rejected_decision(RejectReason.ALREADY_LINKED)
-    customer = controls.get_customer_state(sender.participant, transaction.customer)
-    unlinked_ids = [
-        holder_id for holder_id in transaction.holders if not states[holder_id].customer
-    ]
-    if len(customer.members) + len(unlinked_ids) > bounds.CUSTOMER_ACCOUNTS_MAX:
-        return rejected_decision(RejectReason.TOO_MANY_ACCOUNTS)
-    counter_count = sum(states[holder_id].count_counters_to_merge() for holder_id in unlinked_ids)
-    if working_set.level.cost > 1 and counter_count > bounds.LINKED_COUNTERS_MAX:
-        return rejected_decision(RejectReason.TOO_MANY_COUNTERS)
-    for holder_id in unlinked_ids:
-        holder = require_present(
-            working_set.accounts[holder_id], "an account to link does not exist"
-        )
-        controls.link_account(holder_id, transaction.customer, dict(holder.balances))
-    return outcomes.SETTLED

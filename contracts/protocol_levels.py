@@ -118,6 +118,16 @@ class Level(Struct, array_like=True, frozen=True):
     """
     shares_validator_changes: bool = False
     """Whether no bank's validator changes can defeat a removal or another bank's changes."""
+    names_signers: bool = False
+    """Whether an account can name the keys that may use its signing limits."""
+    separates_duties: bool = False
+    """Whether dual approval covers restrictions and links (see
+    `tallystick.contracts.second_approvals`).
+    """
+    blocks_only_funded: bool = False
+    """Whether a hit on an unfunded payment blocks nothing on a bank's own account."""
+    restricts_after_recovery: bool = False
+    """Whether a suspended bank with recovered root keys can restrict and rekey its accounts."""
 
 
 _FIRST_KINDS: Final = (
@@ -280,6 +290,24 @@ _LEVEL_8: Final = replace(
     shares_validator_changes=True,
 )
 
+_LEVEL_9: Final = replace(
+    _LEVEL_8,
+    number=9,
+    kinds=(*_LEVEL_8.kinds, (29, "set_limit_signers"), (30, "unlink_customer")),
+    records=(
+        *_LEVEL_8.records,
+        ("late-link", 1),
+        ("limit-signers", 1),
+        ("open-approvals", 1),
+        ("recovered", 1),
+    ),
+    golden="de40bee0226a1e9dfd99372347848121ce4d58fabc4cb915ff4bfa8de4d7f5e9",
+    names_signers=True,
+    separates_duties=True,
+    blocks_only_funded=True,
+    restricts_after_recovery=True,
+)
+
 LEVELS: Final = {
     level.number: level
     for level in (
@@ -322,6 +350,7 @@ LEVELS: Final = {
         _LEVEL_6,
         _LEVEL_7,
         _LEVEL_8,
+        _LEVEL_9,
     )
 }
 """All protocol levels that this release supports, by number."""

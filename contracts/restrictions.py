@@ -5,7 +5,7 @@ authority restricts any account, and only it can lift its orders.
 `tallystick.contracts.clearance` applies restrictions to payments.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from tallystick.common.errors import require_present
 from tallystick.contracts import outcomes
@@ -13,6 +13,7 @@ from tallystick.contracts.aml.controls import Credit
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.profile import STOPS_CREDITS, STOPS_DEBITS, Profile
 from tallystick.contracts.aml.restriction_changes import (
+    RestrictionChange,
     covers_seizure,
     plan_restriction_changes,
     plan_screening_block,
@@ -23,10 +24,11 @@ from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import find_inactive_reason, is_suspended
 from tallystick.contracts.blocked_amounts import charge_for_restrictions, use_attester_block
 from tallystick.contracts.key_history import get_confirmed_authority_keys
-from tallystick.contracts.key_origins import has_established_keys
+from tallystick.contracts.key_origins import has_established_keys, is_counted_as_root
 from tallystick.contracts.outcomes import Decision, rejected_decision
 from tallystick.contracts.reviewers import (
     Signer,
+    are_duties_separated,
     can_review,
     get_signer,
     is_same_customer,
@@ -40,6 +42,7 @@ from tallystick.contracts.roles import (
     is_bank_own_account,
     is_governor,
 )
+from tallystick.contracts.second_approvals import approve_change
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.bank_records import BankFlag
 from tallystick.network.proofs.control_records import Restriction
@@ -56,8 +59,9 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
     """Add flags to a restriction or lift them.
 
     Rejects with the first that applies of NOT_PERMITTED, UNKNOWN_HOLDER, NO_CUSTOMER,
-    UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS. An attester's block on its bank's own
-    account can then get NOT_PERMITTED or INSUFFICIENT_FUNDS.
+    UNKNOWN_ASSET, NO_RESTRICTION and TOO_MANY_RESTRICTIONS. A relaxation can then get
+    BANK_SUSPENDED or SECOND_APPROVAL_NEEDED, and an attester's block on its bank's own account
+    NOT_PERMITTED or INSUFFICIENT_FUNDS.
     """
     holder = _get_target_if_authorized(working_set, transaction, sender)
     is_refused = isinstance(holder, Decision)
@@ -96,6 +100,8 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
     has_room = always_fits or state.can_add_restriction(transaction.by_authority, is_pooled)
     if adds_entry and not has_room:
         return rejected_decision(RejectReason.TOO_MANY_RESTRICTIONS)
+    if error := _approve_relaxation(working_set, transaction, sender, changes):
+        return rejected_decision(error)
     needs_permission = is_attester and is_pooled and transaction.add
     if needs_permission and (error := use_attester_block(working_set, transaction)):
         return rejected_decision(error)
@@ -103,6 +109,31 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
         state.replace_restriction(*change)
     working_set.controls.invalidate()
     return outcomes.SETTLED
+
+
+def _approve_relaxation(
+    working_set: WorkingSet,
+    transaction: Restrict,
+    sender: Account,
+    changes: Sequence[RestrictionChange],
+) -> RejectReason | None:
+    """Return why a bank cannot relax its restriction yet, or None. See `approve_change`."""
+    if transaction.by_authority or not working_set.level.separates_duties:
+        return None
+    sender_id, holder_id = transaction.account, transaction.holder
+    needs_two = any(change.is_relaxation for change in changes)
+    if needs_two and is_suspended(working_set, sender.participant):
+        return RejectReason.BANK_SUSPENDED
+    if transaction.reference != ZERO and is_bank_attester(working_set, sender_id, sender):
+        # An attester that is also a reviewer would own a restriction after any change to it.
+        is_foreign = any(before and before.account != sender_id for before, _ in changes)
+        needs_two = is_foreign or (needs_two and is_counted_as_root(working_set, sender_id, sender))
+    if not needs_two or not are_duties_separated(working_set, sender.participant):
+        return None
+    customer = working_set.controls.get_account_state(holder_id).customer
+    steps = [(before, after.flags, after.asset, after.amount_minor) for before, after in changes]
+    effect = "restrict", customer if transaction.whole_customer else holder_id, steps
+    return approve_change(working_set, transaction, sender, effect, beneficiary=holder_id)
 
 
 def _may_attester_restrict(working_set: WorkingSet, transaction: Restrict, sender: Account) -> bool:
@@ -160,6 +191,7 @@ def block_screening_hit(
         is_pooled=is_bank_own_account(working_set, profile.name),
         per_asset=working_set.level.binding_orders,
         overflows=working_set.level.guards_pending,
+        only_funded=working_set.level.blocks_only_funded,
     )
     charge_for_restrictions(working_set, profile.name)
     if change is None:

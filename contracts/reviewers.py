@@ -28,6 +28,8 @@ from tallystick.network.proofs.governance_records import (
     setting_digest,
 )
 from tallystick.network.proofs.hold_records import FirstApproval
+from tallystick.network.wire import genesis
+from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import (
     Appoint,
     Decide,
@@ -62,6 +64,23 @@ def can_review(working_set: WorkingSet, account_id: bytes, account: Account) -> 
         return True
     appointment = get_appointment(working_set, account.participant)
     return appointment is not None and account_id in appointment.deciders
+
+
+def list_reviewers(working_set: WorkingSet, bank: int) -> list[bytes]:
+    """Return a bank's root account and its appointed reviewers, each once."""
+    root_id = genesis.account_id(working_set.chain, ParticipantId(bank), ROOT_SERIAL)
+    appointment = get_appointment(working_set, bank)
+    return list(dict.fromkeys((root_id, *(appointment.deciders if appointment else ()))))
+
+
+def are_duties_separated(working_set: WorkingSet, bank: int) -> bool:
+    """Return whether dual approval, at any amount, covers a bank's restrictions and links."""
+    if not working_set.level.separates_duties:
+        return False
+    appointment = get_appointment(working_set, bank)
+    return bool(
+        (appointment and appointment.two_above) or _read_former_thresholds(working_set, bank)
+    )
 
 
 def may_manage_account(

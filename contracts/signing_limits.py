@@ -18,16 +18,20 @@ from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.contracts.work_meter import SIGNING_LIMITS_BYTES_PER_UNIT
 from tallystick.network.proofs.signing_limits import (
+    LIMIT_SIGNERS,
     SIGNING_LIMITS,
+    LimitSignersRecord,
     LimitUsage,
     SigningLimitsRecord,
     decode_limit_usages,
     find_signing_limit_error,
     is_one_key_cancellation,
+    limit_signers_key,
+    may_use_limits,
     signing_limits_key,
 )
 from tallystick.network.wire.digest import Tag
-from tallystick.network.wire.transactions import SetSigningLimits, Transaction
+from tallystick.network.wire.transactions import SetLimitSigners, SetSigningLimits, Transaction
 
 _SALT: Final = Tag(b"tallystick/signing-limits")
 
@@ -49,9 +53,7 @@ def set_signing_limits(
     totals = {asset: usage.hourly_totals for asset, usage in old_usages.items()}
     usages = tuple(LimitUsage(limit, totals.get(limit.asset, ())) for limit in transaction.limits)
     if usages:
-        digest = working_set.used_ids[transaction.account + transaction.id]
-        salt = _SALT.hash(sender.seed + digest)[:16]
-        record = SigningLimitsRecord(1, usages, salt)
+        record = SigningLimitsRecord(1, usages, _derive_salt(working_set, transaction, sender))
         working_set.written_records[key] = SIGNING_LIMITS.encode(record)
     else:
         working_set.delete(key)
@@ -59,18 +61,52 @@ def set_signing_limits(
     return outcomes.SETTLED
 
 
-def is_authorized(
-    working_set: WorkingSet, transaction: Transaction, sender: Account, time_ms: int | None = None
-) -> bool:
-    """Return whether a transaction meets its sender's threshold, or one key may sign it alone.
+def set_limit_signers(
+    working_set: WorkingSet, transaction: SetLimitSigners, sender: Account
+) -> Decision:
+    """Name the keys that may use the sender's signing limits.
 
-    The 24-hour limit is checked only if `time_ms` is given. Omit it for a pending payment, which
-    has already been counted.
+    The list outlasts new limits and new keys, so that neither lets another key pay alone. Rejects
+    with NOT_PERMITTED if the sender's threshold is 1, or if a key is not the sender's.
+    """
+    if sender.threshold == 1 or not set(transaction.keys) <= set(sender.keys):
+        return outcomes.NOT_PERMITTED
+    key = limit_signers_key(transaction.account)
+    if transaction.keys:
+        record = LimitSignersRecord(
+            1, transaction.keys, _derive_salt(working_set, transaction, sender)
+        )
+        working_set.written_records[key] = LIMIT_SIGNERS.encode(record)
+    else:
+        working_set.delete(key)
+    working_set.rekeyed.append(transaction.account)
+    return outcomes.SETTLED
+
+
+def _derive_salt(working_set: WorkingSet, transaction: Transaction, sender: Account) -> bytes:
+    return _SALT.hash(sender.seed + working_set.used_ids[transaction.account + transaction.id])[:16]
+
+
+def is_authorized(working_set: WorkingSet, transaction: Transaction, sender: Account) -> bool:
+    """Return whether a transaction meets its sender's threshold, or its key may sign it alone.
+
+    This omits the 24-hour limit, towards which a pending payment has already been counted.
     """
     if meets_threshold(sender, transaction.witnesses):
         return True
     if not has_single_signer(sender, transaction.witnesses):
         return False
+    if working_set.level.names_signers:
+        signers_record = working_set.record(limit_signers_key(transaction.account))
+        if not may_use_limits(signers_record, transaction.witnesses[0].key):
+            return False
+    return is_within_limits(working_set, transaction, sender, None)
+
+
+def is_within_limits(
+    working_set: WorkingSet, transaction: Transaction, sender: Account, time_ms: int | None
+) -> bool:
+    """Return whether the signing limits cover a transaction; with `time_ms`, also for 24 hours."""
     limits_record = _read_limits(working_set, transaction.account)
     may_cancel = limits_record is not None and working_set.level.guards_pending
     if may_cancel and is_one_key_cancellation(transaction, sender.participant, working_set.record):

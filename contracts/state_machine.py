@@ -26,6 +26,7 @@ from tallystick.contracts.bank_status import find_status_error
 from tallystick.contracts.banks import change_bank, scan_leaving_bank_accounts
 from tallystick.contracts.block_end import expire_overdue_payments, settle_resolved_payments
 from tallystick.contracts.blocked_amounts import allow_attester_block
+from tallystick.contracts.customers import link_customer, unlink_customer
 from tallystick.contracts.deadlines import (
     find_deadline_error,
     get_valid_deadline_range,
@@ -57,7 +58,7 @@ from tallystick.contracts.membership import activate_spare, change_members, lift
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.pause_control import attest_or_pause
 from tallystick.contracts.pending import read_pending_record
-from tallystick.contracts.policy import change_policy, link_customer
+from tallystick.contracts.policy import change_policy
 from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, Level, decode_level
 from tallystick.contracts.queue_book import PassReport
 from tallystick.contracts.queues.calendars import extend_day, set_calendar
@@ -76,7 +77,9 @@ from tallystick.contracts.reviewers import appoint_reviewers
 from tallystick.contracts.seeds import replace_seed
 from tallystick.contracts.signing_limits import (
     is_authorized,
+    is_within_limits,
     record_single_signer_debit,
+    set_limit_signers,
     set_signing_limits,
 )
 from tallystick.contracts.state import (
@@ -133,6 +136,8 @@ _CONTRACTS: Final[dict[str, Contract]] = {
     "change_bank": change_bank,
     "change_asset": change_asset,
     "lift_epoch_limit": lift_epoch_limit,
+    "set_limit_signers": set_limit_signers,
+    "unlink_customer": unlink_customer,
 }
 """The contracts, keyed by their names in the protocol level table."""
 
@@ -432,7 +437,7 @@ def _execute_under_signing_limit(
     strip a signature from a fully signed payment.
     """
     transaction = checked_tx.transaction
-    if not is_authorized(working_set, transaction, payer, working_set.time_ms):
+    if not is_within_limits(working_set, transaction, payer, working_set.time_ms):
         return outcomes.WRONG_KEYS
     working_set.used_ids[checked_tx.key] = checked_tx.digest
     decision = contracts[type(transaction)](working_set, transaction, payer)

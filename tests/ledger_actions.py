@@ -46,6 +46,7 @@ from tallystick.network.wire.transactions import (
     Subject,
     Transaction,
     Transfer,
+    UnlinkCustomer,
 )
 from tallystick.network.wire.transactions.banks import STATUS_ACTIONS, BankAction
 from tallystick.network.wire.transactions.controls import (
@@ -209,6 +210,9 @@ class TransactionBuilders(ABC):
     def link(self, sender: bytes, customer: int, *holders: bytes) -> LinkCustomer:
         pseudonym = bytes([customer]) * 32
         return self.sign(LinkCustomer, sender, customer=pseudonym, holders=tuple(sorted(holders)))
+
+    def unlink(self, sender: bytes, holder: bytes) -> UnlinkCustomer:
+        return self.sign(UnlinkCustomer, sender, holder=holder)
 
     def restrict(
         self, sender: bytes, holder: bytes, add: int = 0, *, order: int = 0, **overrides: Any

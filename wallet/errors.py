@@ -337,8 +337,11 @@ HINTS = {
     "level 8, a second key or a reviewer that one person has added counts only after 7 days.",
     RejectReason.SECOND_PERSON: "From protocol level 8, a reviewer whom one key of the root "
     "account has appointed or given new keys can count as that account for 7 days.",
+    RejectReason.SECOND_APPROVAL_NEEDED: "Nothing has changed yet. Another reviewer must run the "
+    "same command with their own account and key.",
     RejectReason.ALREADY_LINKED: "No account was linked. Check the customer number and key. "
-    "`tallystick controls show ACCOUNT` shows an account's customer.",
+    "`tallystick controls show ACCOUNT` shows an account's customer. From protocol level 9, "
+    "`tallystick controls unlink` undoes a link.",
     RejectReason.NO_CUSTOMER: "Link the account with `tallystick controls link`, or omit "
     "--customer.",
     RejectReason.NO_RESTRICTION: "`tallystick controls show ACCOUNT` lists the restrictions. Pass "

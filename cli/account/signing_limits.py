@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from tallystick.cli.account.commands import parse_public_key
 from tallystick.cli.wallet_support.options import AccountArgument, Holder, Json
 from tallystick.cli.wallet_support.output import show_json, show_table
 from tallystick.cli.wallet_support.submission import Sending
@@ -23,19 +24,24 @@ def show_signing_limits(
 ) -> None:
     """Show how much one key of a multi-signature account can pay alone."""
 
-    async def fetch_limits(wallet: Wallet) -> tuple[int, tuple[SigningAllowance, ...]]:
+    async def fetch_limits(wallet: Wallet) -> tuple[int, tuple[SigningAllowance, ...], list[str]]:
         balance = await wallet.balance()
-        return balance.threshold, await wallet.signing_limits()
+        signers = [key.hex() for key in await wallet.limit_signers()]
+        return balance.threshold, await wallet.signing_limits(), signers
 
-    threshold, allowances = holder.run_for_account(fetch_limits, account_id)
+    threshold, allowances, signers = holder.run_for_account(fetch_limits, account_id)
     limits = [
         {name: str(value) for name, value in asdict(allowance).items()} for allowance in allowances
     ]
     if json:
-        show_json({"threshold": threshold, "limits": limits})
+        show_json(
+            {"threshold": threshold, "limits": limits} | ({"signers": signers} if signers else {})
+        )
     elif limits:
         headings = "asset", "per payment", "per 24 hours", "used", "remaining"
         show_table(headings, [tuple(limit.values()) for limit in limits])
+        if signers:
+            typer.echo("\n  ".join(("Only these keys can use the limits:", *signers)))
         typer.echo(f"Everything else needs {threshold} signatures.")
     elif threshold == 1:
         typer.echo("No signing limits: one key signs everything for this account.")
@@ -67,6 +73,32 @@ def set_signing_limits(
     async def call(wallet: Wallet) -> Outcome:
         transaction = await wallet.plan_signing_limits(
             _parse_limits(limits or [], remove), id=sender.id
+        )
+        return await wallet.send(wallet.sign(transaction), timeout_s=sender.timeout_s)
+
+    sender.send(call)
+
+
+def set_limit_signers(
+    key: Annotated[
+        list[str] | None,
+        typer.Option("--key", help="A public key of the account, in hex. Repeat for each key."),
+    ] = None,
+    every_key: Annotated[bool, typer.Option("--all", help="Let every key use the limits.")] = False,
+    *,
+    sender: Sending,
+) -> None:
+    """Name the only keys that may pay alone within the signing limits.
+
+    The account's required number of signers must approve the change. The list stays in force when
+    the limits or the account's keys change.
+    """
+    if bool(key) == every_key:
+        raise typer.BadParameter("pass either --key or --all")
+
+    async def call(wallet: Wallet) -> Outcome:
+        transaction = await wallet.plan_limit_signers(
+            map(parse_public_key, key or ()), id=sender.id
         )
         return await wallet.send(wallet.sign(transaction), timeout_s=sender.timeout_s)
 

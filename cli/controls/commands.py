@@ -169,6 +169,8 @@ def lift(
 
     Lifting a `block` restriction releases the blocked amounts in all assets. To release only one
     asset, lower its blocked amount with `controls block` instead.
+
+    Under dual approval, from protocol level 9, two reviewers run this command within 24 hours.
     """
     if unknown_names := set(only or ()) - FLAGS_BY_COMMAND.keys():
         raise typer.BadParameter(
@@ -298,7 +300,8 @@ def link(
 ) -> None:
     """Link accounts to a customer, so that limits and restrictions cover them together.
 
-    A link is permanent: an account can never move to another customer.
+    Under dual approval, two reviewers run this command if it involves a restricted customer, a
+    reviewer or a role holder. Below protocol level 9, one is enough and the link is permanent.
     """
     by_number = number is not None and customer_key is not None and same_as is None
     by_account = number is None and customer_key is None and same_as is not None
@@ -319,6 +322,19 @@ def link(
         )
 
     sender.send(link_accounts)
+
+
+@app.command()
+def unlink(holder: Target, *, sender: Sending) -> None:
+    """Undo a mistaken link. Two reviewers run this command within 24 hours.
+
+    The customer's earlier payments still count towards the account's limits. Under a legal order,
+    the link must be newer than the order and less than 7 days old. A restricted customer keeps
+    their last account.
+    """
+    sender.send(
+        lambda wallet: wallet.unlink_customer(holder, id=sender.id, timeout_s=sender.timeout_s)
+    )
 
 
 @app.command("new-key")

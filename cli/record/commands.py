@@ -63,6 +63,7 @@ FIELDS = {
     b"assets": ("added",),
     b"role": ("holder", "after_ms", "since_height", "account", "id"),
     b"key-origin": ("replaced_by_bank_ms", "one_person_until_ms", "same_as_root_until_ms"),
+    b"limit-signers": ("keys", "salt"),
     b"signing-limits": ("signing_limits", "salt"),
     b"tier": ("tier", "since_height", "account", "id"),
     b"members": ("epoch", "governor", "members", "spares", "retired", "checkpoint_keys"),

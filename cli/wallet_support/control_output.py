@@ -11,13 +11,23 @@ from tallystick.network.wire.transactions import (
     ReplaceSeed,
     Restrict,
     Seize,
+    SetLimitSigners,
     SetSigningLimits,
+    UnlinkCustomer,
 )
 from tallystick.wallet.core.change_description import format_grouped_amount
-from tallystick.wallet.core.signing_limits import describe_signing_limits
+from tallystick.wallet.core.signing_limits import describe_limit_signers, describe_signing_limits
 from tallystick.wallet.core.tx_builder import Terms
 
-ControlTransaction = LinkCustomer | ReplaceSeed | Restrict | Seize | SetSigningLimits
+ControlTransaction = (
+    LinkCustomer
+    | ReplaceSeed
+    | Restrict
+    | Seize
+    | SetSigningLimits
+    | SetLimitSigners
+    | UnlinkCustomer
+)
 
 
 def describe_control(tx: ControlTransaction, terms: Terms) -> list[str]:
@@ -26,10 +36,14 @@ def describe_control(tx: ControlTransaction, terms: Terms) -> list[str]:
 
     if isinstance(tx, SetSigningLimits):
         return describe_signing_limits(tx, terms)
+    if isinstance(tx, SetLimitSigners):
+        return describe_limit_signers(tx)
+    if isinstance(tx, UnlinkCustomer):
+        return [f"Remove account {tx.holder.hex()} from its customer and their restrictions."]
     if isinstance(tx, ReplaceSeed):
         return [f"Replace the secret seed of account {tx.holder.hex()}."]
     if isinstance(tx, LinkCustomer):
-        heading = f"Permanently link these accounts to customer {tx.customer.hex()}:"
+        heading = f"Link these accounts to customer {tx.customer.hex()}:"
         return [heading, *(f"  {holder.hex()}" for holder in tx.holders)]
     grounds = format_grounds(tx.by_authority, tx.reference)
     amount = format_grouped_amount(tx.amount_minor, tx.asset, terms) if tx.asset else ""

@@ -70,20 +70,16 @@ class ControlState(Struct, array_like=True, tag=1, gc=False):
                 return 0 if deferred is None else deferred.daily_total_minor(time_ms) or None
         return 0
 
-    def add_customer_account(
-        self, account_id: bytes, account: "ControlState", time_ms: int
-    ) -> None:
-        """Add the account `account_id`, with its counters, to this customer."""
-        self.members += (account_id,)
-        for asset, flows in account.counters:
+    def merge_counters(self, other: "ControlState", time_ms: int, overlaps: bool = False) -> None:
+        """Take over the counters of an account that joins, or of a customer that is left."""
+        for asset, flows in other.counters:
             for flow in SENT, RECEIVED, HELD:
-                if (account_tally := flows[flow]) is not None:
-                    ensure_counter_rings(self.get_flow_counters(asset), flow, 0, time_ms).merge(
-                        account_tally, time_ms
-                    )
+                if (other_counter := flows[flow]) is not None:
+                    counter = ensure_counter_rings(self.get_flow_counters(asset), flow, 0, time_ms)
+                    counter.merge(other_counter, time_ms, overlaps)
 
     def count_counters_to_merge(self) -> int:
-        """Return the number of counters that `adopt` adds to a customer for this account."""
+        """Return the number of counters that `merge_counters` takes from this state."""
         return sum(tally is not None for _, flows in self.counters for tally in flows[:DEFERRED])
 
     def find_restrictions(self, by_authority: bool, reference: bytes) -> list[Restriction]:

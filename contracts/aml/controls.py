@@ -199,10 +199,29 @@ class Controls:
         account_state = self.get_account_state(name)
         customer = self.get_customer_state(self._get_account(name).participant, pseudonym)
         account_state.customer = pseudonym
-        customer.add_customer_account(name, account_state, self.time_ms)
+        customer.members += (name,)
+        customer.merge_counters(account_state, self.time_ms)
         self.meter.work += WORK_COUNTER * account_state.count_counters_to_merge()
         for asset in {*assets, *self._pending_credits[name]}:
             customer.add_holdings(asset, self.account_holdings(name, asset))
+        self.invalidate()
+
+    def unlink_account(self, account_id: bytes, assets: Iterable[str]) -> None:
+        """Remove a linked account from its customer, with its funds as in `link_account`."""
+        account_state = self.get_account_state(account_id)
+        customer = require_present(
+            self._find_customer_state(account_id), "an account is not linked"
+        )
+        # A credit between two of these accounts may no longer be internal when it is delivered.
+        for member_id in customer.members:
+            for asset in self._pending_credits[member_id]:
+                customer.add_holdings(asset, self._internal_credits.pop((member_id, asset), 0))
+        for asset in {*assets, *self._pending_credits[account_id]}:
+            customer.add_holdings(asset, -self.account_holdings(account_id, asset))
+        account_state.customer = b""
+        customer.members = tuple(member for member in customer.members if member != account_id)
+        account_state.merge_counters(customer, self.time_ms, overlaps=True)
+        self.meter.work += 2 * WORK_COUNTER * customer.count_counters_to_merge()
         self.invalidate()
 
     def account_holdings(self, account_id: bytes, asset: str) -> int:

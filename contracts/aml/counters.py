@@ -62,13 +62,16 @@ class _Ring(Struct, array_like=True, gc=False):
     amounts_minor: list[int]
     payments: list[int]
 
-    def add(self, index: int, amount_minor: int, payments: int) -> None:
+    def add(self, index: int, amount_minor: int, payments: int, overlaps: bool = False) -> None:
         position = bisect_right(self.indexes, index)
         if not position or self.indexes[position - 1] != index:
             self.indexes.insert(position, index)
             self.amounts_minor.insert(position, 0)
             self.payments.insert(position, 0)
             position += 1
+        if overlaps:
+            amount_minor = max(0, amount_minor - self.amounts_minor[position - 1])
+            payments = max(0, payments - self.payments[position - 1])
         total_minor = self.amounts_minor[position - 1] + amount_minor
         self.amounts_minor[position - 1] = min(total_minor, AMOUNT_MINOR_MAX)
         self.payments[position - 1] += payments
@@ -106,8 +109,11 @@ class RollingCounter(Struct, array_like=True, gc=False):
             self.ring_bits |= ring_bits
             self._store_rings(rings, time_ms)
 
-    def merge(self, other: "RollingCounter", time_ms: int) -> None:
-        """Add everything that `other` has counted, when its account joins a customer."""
+    def merge(self, other: "RollingCounter", time_ms: int, overlaps: bool = False) -> None:
+        """Add everything that `other` has counted, when an account joins or leaves a customer.
+
+        With `overlaps`, both have counted the same payments, so each bucket gets the larger value.
+        """
         rings = self._decode_current_rings()
         for position, other_ring in enumerate(other._decode_current_rings()):
             ring = rings[position]
@@ -119,7 +125,7 @@ class RollingCounter(Struct, array_like=True, gc=False):
                     other_ring.indexes, other_ring.amounts_minor, other_ring.payments, strict=True
                 )
                 for bucket in buckets:
-                    ring.add(*bucket)
+                    ring.add(*bucket, overlaps)
         self.ring_bits |= other.ring_bits
         self._store_rings(rings, time_ms)
 

@@ -34,6 +34,12 @@ class RestrictionChange(NamedTuple):
     before: Restriction | None
     after: Restriction
 
+    @property
+    def is_relaxation(self) -> bool:
+        """Whether the change lifts a flag or lowers a blocked amount."""
+        before, after = self.before or _UNRESTRICTED, self.after
+        return bool(before.flags & ~after.flags) or after.amount_minor < before.amount_minor
+
 
 def plan_restriction_changes(
     state: ControlState, tx: Restrict, height: int, *, per_asset: bool
@@ -83,6 +89,7 @@ def plan_screening_block(
     is_pooled: bool,
     per_asset: bool,
     overflows: bool = False,
+    only_funded: bool = False,
 ) -> RestrictionChange | None:
     """Return the change that blocks a payment's amount, as far as `free_minor` covers it, or None
     if nothing changes.
@@ -92,7 +99,10 @@ def plan_screening_block(
 
     A bank's own account (`is_pooled`) pays for many customers. Each hit on it gets a restriction of
     its own, and a hit for which there is no room blocks nothing, unless it `overflows` (level 8).
+    With `only_funded` (level 9), neither does a hit on a payment that its free funds do not cover.
     """
+    if is_pooled and only_funded and free_minor < attempt.amount_minor:
+        return None
     if is_pooled and overflows:
         covered = replace(attempt, amount_minor=min(attempt.amount_minor, free_minor))
         return plan_payment_block(state, asset, covered, height, is_pooled=True)

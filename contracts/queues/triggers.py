@@ -5,9 +5,18 @@ from typing import Final
 
 from tallystick.contracts.state import BlockInput, WorkingSet
 from tallystick.network.proofs.queue_records import QueuedDebtor
-from tallystick.network.wire.transactions import Change, ChangeBank, ChangePolicy, Restrict, Seize
+from tallystick.network.wire.transactions import (
+    Change,
+    ChangeBank,
+    ChangePolicy,
+    Restrict,
+    Seize,
+    UnlinkCustomer,
+)
 
-_CONTROL_CHANGE_TYPES: Final = frozenset((Change, ChangeBank, ChangePolicy, Restrict, Seize))
+_CONTROL_CHANGE_TYPES: Final = frozenset(
+    (Change, ChangeBank, ChangePolicy, Restrict, Seize, UnlinkCustomer)
+)
 """The transaction types that can lift a restriction, or change the rows that apply to a payee."""
 
 

@@ -179,6 +179,8 @@ const DETAIL_ROW_BUILDERS = {
           `one key alone can pay in ${asset}`,
           `${formatMinor(perPayment, asset)} per payment, ${formatMinor(perDay, asset)} in 24 hours`,
         ]),
+  SET_LIMIT_SIGNERS: ({ keys }) => [["keys that can pay alone", keys.map(toHex).join("\n") || "every key of the account"]],
+  UNLINK_CUSTOMER: ({ holder }) => [["unlinked account", toHex(holder)]],
   CHANGE_BANK: buildBankChangeRows,
   CHANGE_ASSET: ({ asset, issuer, supply_cap_minor: capMinor }, formatMinor) => [
     ["asset", asset],

@@ -33,6 +33,8 @@ export function findFieldError(transaction) {
       return findAppointmentError(transaction);
     case "SET_SIGNING_LIMITS":
       return findSigningLimitsError(transaction.limits);
+    case "SET_LIMIT_SIGNERS":
+      return isStrictlyAscending(transaction.keys, compareBytes) ? null : "keys must be unique and sorted in ascending order";
     case "CHANGE_BANK":
       return findBankChangeError(transaction) ?? findKeysError(transaction.keys, transaction.threshold);
     case "CHANGE":

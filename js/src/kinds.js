@@ -46,7 +46,7 @@ function kind(kindNumber, name, fields) {
 }
 
 /** The newest protocol level that this release understands. Clients state it in each request. */
-export const CLIENT_LEVEL = 8;
+export const CLIENT_LEVEL = 9;
 
 export const TRANSACTION_SCHEMAS = {
   OPEN_ACCOUNT: kind(1, "OpenAccount", {
@@ -176,6 +176,8 @@ export const TRANSACTION_SCHEMAS = {
   }),
   CHANGE_ASSET: kind(27, "ChangeAsset", { asset: ASSET, issuer: U32, supply_cap_minor: AMOUNT, replaces: HASH }),
   LIFT_EPOCH_LIMIT: kind(28, "LiftEpochLimit", {}),
+  SET_LIMIT_SIGNERS: kind(29, "SetLimitSigners", { keys: list(KEY, 0, 10) }),
+  UNLINK_CUSTOMER: kind(30, "UnlinkCustomer", { holder: bytes(20) }),
 };
 
 /** The EIP-712 fields of each kind and of the structs in it, such as "uint16 lane,…", by type name. */

@@ -140,6 +140,7 @@ const REASON_ROWS = [
   [317n, "ENDORSER_NOT_INDEPENDENT", true, "The endorser must be at another active bank that is not the governor's, and whose root keys were not recovered after the appointment."],
   [318n, "CAP_BELOW_SUPPLY", true, "The supply cap would be lower than the asset's current supply."],
   [330n, "ROTATION_TOO_SOON", true, "This validator id got new keys today (UTC), or another validator has just left it."],
+  [340n, "SECOND_APPROVAL_NEEDED", true, "This change needs two people. The sender's approval is recorded, and the change takes effect when a second reviewer sends it within 24 hours."],
 ];
 
 /** Files write the reasons from this number on as numbers, so that earlier releases can read them. */

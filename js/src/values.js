@@ -16,6 +16,7 @@ const RECORD_FIELDS = {
   assets: ["added"],
   role: ["holder", "after_ms", "since_height", "account", "id"],
   "key-origin": ["replaced_by_bank_ms", "one_person_until_ms", "same_as_root_until_ms"],
+  "limit-signers": ["keys", "salt"],
   "signing-limits": ["signing_limits", "salt"],
   tier: ["tier", "since_height", "account", "id"],
   members: ["epoch", "governor", "members", "spares", "retired", "checkpoint_keys"],
@@ -158,7 +159,7 @@ export function buildFindingRow(finding, formatMinor, label = finding.rule) {
 /** Formats a record's key for display, such as `account/` and hex, `asset/USD` or `rules`. */
 export function formatRecordKey(key) {
   const name = Array.from(key, (byte) => String.fromCharCode(byte)).join("");
-  for (const prefix of ["account/", "tier/", "signing-limits/", "key-origin/"])
+  for (const prefix of ["account/", "tier/", "signing-limits/", "limit-signers/", "key-origin/"])
     if (name.startsWith(prefix)) return `${prefix}${toHex(key.subarray(prefix.length))}`;
   return /^[!-~]+$/.test(name) ? name : toHex(key);
 }

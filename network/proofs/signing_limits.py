@@ -12,13 +12,14 @@ from msgspec import Meta, Struct
 from tallystick.common.time_units import HOUR_MS
 from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.proofs.pending_records import PENDING_RECORD, PendingState, pending_key
-from tallystick.network.proofs.state_records import SIGNING_LIMITS_KEY
+from tallystick.network.proofs.state_records import LIMIT_SIGNERS_KEY, SIGNING_LIMITS_KEY
 from tallystick.network.wire import bounds
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.transactions import (
     Amount,
     Bytes16,
     Decide,
+    KeyBytes,
     Resolve,
     Ruling,
     SigningLimit,
@@ -68,6 +69,26 @@ class SigningLimitsRecord(Struct, array_like=True, frozen=True, forbid_unknown_f
 
 
 SIGNING_LIMITS: Final = Codec(SigningLimitsRecord, bytes_max=8_192)
+
+
+class LimitSignersRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The keys that may use an account's signing limits. Its key is `limit-signers/` ‖ account."""
+
+    format: Literal[1]
+    keys: Annotated[tuple[KeyBytes, ...], Meta(min_length=1, max_length=bounds.SIGNATURES_MAX)]
+    salt: Bytes16
+
+
+LIMIT_SIGNERS: Final = Codec(LimitSignersRecord, bytes_max=512)
+
+
+def limit_signers_key(account: bytes) -> bytes:
+    return LIMIT_SIGNERS_KEY + account
+
+
+def may_use_limits(value: bytes | None, key: bytes) -> bool:
+    """Return whether an account's `limit-signers` record, if it has one, names one of its keys."""
+    return value is None or key in LIMIT_SIGNERS.decode_trusted(value).keys
 
 
 def signing_limits_key(account: bytes) -> bytes:

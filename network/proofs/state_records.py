@@ -38,7 +38,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 FORMAT: Final = "tallystick/record"
 
 _NAME_PATTERN: Final = re.compile(
-    r"(?P<of>account/|tier/|signing-limits/|key-origin/)(?P<account>[0-9a-f]{40})"
+    r"(?P<of>account/|tier/|signing-limits/|limit-signers/|key-origin/)(?P<account>[0-9a-f]{40})"
     r"|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}|assets|rules|members"
     r"|limits/[A-Z][A-Z0-9]{2,11}|controls-from|incoming-findings|calendar/[A-Z][A-Z0-9]{2,11}"
     r"|authority-keys|banks"
@@ -54,10 +54,19 @@ TIER_KEY: Final = b"tier/"
 SIGNING_LIMITS_KEY: Final = b"signing-limits/"
 """The key prefix of signing limit records."""
 
+LIMIT_SIGNERS_KEY: Final = b"limit-signers/"
+"""The key prefix of the records that name the keys that may use signing limits."""
+
 KEY_ORIGIN: Final = b"key-origin/"
 """The key prefix of the records that say who vouches for an account's keys."""
 
-PER_ACCOUNT_PREFIXES: Final = ACCOUNT_KEY_PREFIX, TIER_KEY, SIGNING_LIMITS_KEY, KEY_ORIGIN
+PER_ACCOUNT_PREFIXES: Final = (
+    ACCOUNT_KEY_PREFIX,
+    TIER_KEY,
+    SIGNING_LIMITS_KEY,
+    KEY_ORIGIN,
+    LIMIT_SIGNERS_KEY,
+)
 """The key prefixes of named records that belong to one account. Its id follows the prefix."""
 
 APPOINTED_KEY: Final = b"appointed/"
@@ -134,7 +143,7 @@ def parse_record_name(name: str) -> bytes:
     `customer/BANK/PSEUDONYM` (64 hex digits), `controls-from` and `incoming-findings`. Level 6
     adds `queue/BANK/CODE` and `calendar/CODE`, and level 7 `authority-keys`,
     `signing-limits/ID`, `banks`, `recovery/BANK` and `departure/BANK`. Level 8 adds
-    `key-origin/ID`.
+    `key-origin/ID`, and level 9 `limit-signers/ID`.
     """
     if (key := _parse_bank_record_name(name)) is not None:
         return key

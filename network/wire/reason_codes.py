@@ -414,6 +414,11 @@ class RejectReason(ReasonFields):
     ROTATION_TOO_SOON = outcome(
         330, "This validator id got new keys today (UTC), or another validator has just left it."
     )
+    SECOND_APPROVAL_NEEDED = outcome(
+        340,
+        "This change needs two people. The sender's approval is recorded, and the change takes "
+        "effect when a second reviewer sends it within 24 hours.",
+    )
 
 
 BY_NUMBER = {reason.number: reason for reason in RejectReason}

@@ -15,7 +15,7 @@ _PATH_PATTERNS = {
 _QUERY_PATTERNS = {
     "name": (
         "^(account/[0-9a-f]{40}|tier/[0-9a-f]{40}|asset/[A-Z][A-Z0-9]{2,11}|role/[a-z-]{1,24}"
-        "|signing-limits/[0-9a-f]{40}|key-origin/[0-9a-f]{40}"
+        "|signing-limits/[0-9a-f]{40}|key-origin/[0-9a-f]{40}|limit-signers/[0-9a-f]{40}"
         "|banks|(recovery|departure)/[0-9]{1,10}"
         "|assets|rules|members|appointed/[0-9]{1,9}|controls-from|incoming-findings|authority-keys"
         "|limits/[A-Z][A-Z0-9]{2,11}|bank-limits/[0-9]{1,9}/[A-Z][A-Z0-9]{2,11}"

@@ -205,6 +205,16 @@ def _build_links(crafted: CraftedLedger, size: int) -> Bodies:
         yield crafted.sign(tx.LinkCustomer, crafted.root, customer=customer, holders=holders)
 
 
+def _build_unlinks(crafted: CraftedLedger) -> Bodies:
+    """Yield links that the root account and the last of many reviewers then undo."""
+    reviewers = tuple(sorted(crafted.accounts[: bounds.DECIDERS_MAX]))
+    yield crafted.sign(tx.Appoint, crafted.root, deciders=reviewers, two_above=(), replaces=ZERO)
+    for holder in cycle(crafted.accounts[bounds.DECIDERS_MAX :]):
+        yield crafted.sign(tx.LinkCustomer, crafted.root, customer=b"u" * 32, holders=(holder,))
+        for sender in (reviewers[-1], crafted.root):
+            yield crafted.sign(tx.UnlinkCustomer, sender, holder=holder)
+
+
 def _build_changes(crafted: CraftedLedger, with_limits: bool) -> Bodies:
     limits = [tx.NewLimit(2, code, 0, 1, 0, ZERO) for code in crafted.assets if with_limits]
     for holders in crafted.iter_account_groups(bounds.TIERS_CHANGED_MAX):
@@ -272,7 +282,7 @@ def _build_appointments(crafted: CraftedLedger) -> Bodies:
         yield body
 
 
-def _build_signing_limits(crafted: CraftedLedger) -> Bodies:
+def _build_signing_limits(crafted: CraftedLedger, names_keys: bool = False) -> Bodies:
     """Yield changes of the longest list of signing limits, each followed by a debit under it."""
     payer, payee = crafted.accounts[:2]
     secrets = CUSTOMER_SECRET, CUSTOMER_SECRET + 1
@@ -282,6 +292,8 @@ def _build_signing_limits(crafted: CraftedLedger) -> Bodies:
     limits = tuple(tx.SigningLimit(asset, 2**40, 2**40) for asset in assets)
     while True:
         yield crafted.sign(tx.SetSigningLimits, payer, limits=limits, secrets=secrets)
+        if names_keys:
+            yield crafted.sign(tx.SetLimitSigners, payer, keys=keys, secrets=secrets)
         yield crafted.sign(tx.Transfer, payer, creditor=payee, asset=assets[0], amount_minor=1)
 
 
@@ -342,6 +354,8 @@ BUILDERS: Final[dict[type[tx.Transaction], tuple[Builder, ...]]] = {
     ),
     tx.SetSigningLimits: (_build_signing_limits,),
     tx.ChangeBank: (_build_admissions,),
+    tx.SetLimitSigners: (partial(_build_signing_limits, names_keys=True),),
+    tx.UnlinkCustomer: (_build_unlinks,),
     tx.LiftEpochLimit: (lambda c: _repeat_transaction(c, tx.LiftEpochLimit),),
     tx.ChangeAsset: (_build_asset_changes,),
 }

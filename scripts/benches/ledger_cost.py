@@ -57,6 +57,7 @@ CONTROL_CASES: Final = {
     "level 6": Case(6, "level 5"),
     "level 7": Case(7, "level 6"),
     "level 8": Case(8, "level 7"),
+    "level 9": Case(9, "level 8"),
 }
 QUEUE_CASES: Final = {
     "level 5": Case(5),

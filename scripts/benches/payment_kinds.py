@@ -46,8 +46,9 @@ CASES: dict[str, tuple[int, type[Transaction]]] = {
     "Transfer, level 6": (6, Transfer),
     "Transfer, level 7": (7, Transfer),
     "Transfer, level 8": (8, Transfer),
+    "Transfer, level 9": (9, Transfer),
 }
-BASELINES = {"Transfer, level 7": "Transfer, level 6", "Transfer, level 8": "Transfer, level 7"}
+BASELINES = {f"Transfer, level {level}": f"Transfer, level {level - 1}" for level in (7, 8, 9)}
 """The case that a case is compared with, if that is not the first."""
 
 

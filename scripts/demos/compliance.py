@@ -152,13 +152,15 @@ class ComplianceDemo(Demo):
     def freeze_customer(self) -> None:
         self.console.begin_chapter(
             "Freeze a customer, and enforce a court order",
-            "The bank can lift its own freeze, but not that of the freeze authority.",
+            "Two reviewers can lift the bank's freeze, but not that of the freeze authority.",
         )
         run, savings = self.terminal.run, self.accounts["savings"]
         customer = f"{self.accounts['checking']} --customer --as bank-a"
         run(f"controls stop-debits {customer}", first=1)
         reason = self.pay("savings", "10.00").get("reason")
         self.expect(reason, "DECLINED", "one command stops both accounts", "frozen by the bank")
+        first = self.submit(f"controls lift {savings} --customer {self.sign_as('desk')}")
+        self.expect(first.get("reason"), "SECOND_APPROVAL_NEEDED", "one reviewer cannot lift it")
         run(f"controls lift {customer}", first=1)
         self.expect(self.pay("savings", "10.00")["outcome"], "settled", "Alice can pay again")
         self.terminal.write_file("order.txt", "Order 17: freeze Alice's savings.\n")

@@ -31,9 +31,11 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Seize,
     SetCalendar,
+    SetLimitSigners,
     SetSigningLimits,
     SigningLimit,
     Transaction,
+    UnlinkCustomer,
 )
 from tallystick.network.wire.transactions.codec import body_id, encode
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
@@ -112,6 +114,8 @@ class ExampleTransactions:
         terms = {"issuer": 2, "supply_cap_minor": 10**12, "replaces": b"\x5d" * 32}
         self.asset_change = self._build_signed(ChangeAsset, 0xC1, asset="USD", **terms)
         self.limit_lifting = self._build_signed(LiftEpochLimit, 0xC2)
+        self.limit_signers = self._build_signed(SetLimitSigners, 0xC3, keys=admitted["keys"])
+        self.unlinking = self._build_signed(UnlinkCustomer, 0xC4, holder=bank_a)
 
     def _build_payments(self, bank_a: AccountId, bank_b: AccountId, seller: AccountId) -> None:
         shares = Leg(bank_a, seller, "USD", 9_000), Leg(bank_a, bank_b, "USD", 1_000)
@@ -183,6 +187,8 @@ class ExampleTransactions:
             self.admission,
             self.asset_change,
             self.limit_lifting,
+            self.limit_signers,
+            self.unlinking,
         ]
 
 

@@ -107,7 +107,7 @@ async def find_credential_error(wallet: Wallet) -> str | None:
                 )
             return None
         if key in balance.keys:
-            return await _find_threshold_error(wallet, balance.threshold)
+            return await _find_threshold_error(wallet, balance.threshold, key)
         return (
             f"the key in `keystore` is no longer a key of account {wallet.account.hex()}:"
             " configure the current key and restart the gateway"
@@ -115,12 +115,17 @@ async def find_credential_error(wallet: Wallet) -> str | None:
     return None
 
 
-async def _find_threshold_error(wallet: Wallet, threshold: int) -> str | None:
+async def _find_threshold_error(wallet: Wallet, threshold: int, key: bytes) -> str | None:
     """Return why the gateway's one key cannot pay, "" if it can, or None if that is unknown."""
     if threshold == 1:
         return ""
     try:
         async with asyncio.timeout(LOOKUP_S):
+            if (named_keys := await wallet.limit_signers()) and key not in named_keys:
+                return (
+                    f"the signing limits of account {wallet.account.hex()} do not name the gateway's "
+                    "key: run `tallystick bank setup` or `tallystick account set-limit-signers`"
+                )
             if await wallet.signing_limits():
                 return ""
     except (WalletError, TimeoutError):

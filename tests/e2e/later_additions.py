@@ -11,7 +11,12 @@ from typing import Final
 from tallystick import BlockingWallet, LocalSigner, Outcome, RestrictionFlag
 from tallystick.network.wire import bounds
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.transactions import ActivateSpare, Issue, LiftEpochLimit
+from tallystick.network.wire.transactions import (
+    ActivateSpare,
+    Issue,
+    LiftEpochLimit,
+    SetLimitSigners,
+)
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
@@ -39,6 +44,17 @@ def set_signing_limits(network: RunningNetwork, bank: BlockingWallet, _: Account
         for signer in signers:
             approval = approvals.sign(approval, signer)
         return wallet.send(approvals.build_signed_transaction(approval))
+
+
+def set_limit_signers(_: RunningNetwork, bank: BlockingWallet, __: AccountId) -> Outcome:
+    """The root account has one key, so this is rejected."""
+    return bank.send(bank.sign(SetLimitSigners(*_build_envelope(bank), ())))
+
+
+def unlink_alone(network: RunningNetwork, bank: BlockingWallet, _: AccountId) -> Outcome:
+    account = network.open_account("bank-a", LocalSigner.generate())
+    assert bank.link_customer(b"\x02" * 32, [account])
+    return bank.unlink_customer(account)
 
 
 def exceed_seizure_limit(
@@ -115,6 +131,9 @@ def _build_envelope(sender: BlockingWallet) -> tuple[int, int, AccountId, Paymen
 SCENARIOS: Final[dict[str, Scenario]] = {
     "REPLACE_SEED": replace_seeds,
     "SET_SIGNING_LIMITS": set_signing_limits,
+    "SET_LIMIT_SIGNERS": set_limit_signers,
+    "UNLINK_CUSTOMER": unlink_alone,
+    "SECOND_APPROVAL_NEEDED": unlink_alone,
     "SEIZURE_OVER_LIMIT": exceed_seizure_limit,
     "TOO_MANY_COUNTERS": link_too_many_counters,
     "LIFT_EPOCH_LIMIT": lift_epoch_limit,

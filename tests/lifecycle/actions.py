@@ -37,8 +37,16 @@ def perform_action(
 def lift_restrictions(harness: "LifecycleHarness", payment: Payment) -> None:
     """Let the payee receive money again."""
     if "restrict payee" in payment.history.before:
-        payee = payment.payees[0]
-        assert harness.get_role_wallet(payee.bank, "officer").lift(payee.id)
+        lift_restriction(harness, payment.payees[0])
+
+
+def lift_restriction(harness: "LifecycleHarness", account: Account) -> None:
+    """Lift an account's restriction, with a second reviewer if its bank has dual approval."""
+    outcome = harness.get_role_wallet(account.bank, "officer").lift(account.id)
+    if not outcome:
+        assert outcome.reason.code == "SECOND_APPROVAL_NEEDED"
+        with harness.sites[account.bank].open_reviewer_wallet() as reviewer:
+            assert reviewer.lift(account.id)
 
 
 def _end_pending(

@@ -13,7 +13,7 @@ from localnet.hub_messages import Customer, Order
 from localnet.payment_hub import FINAL_STATUSES, Status
 from tallystick import BlockingWallet
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tests.lifecycle.actions import lift_restrictions, perform_action
+from tests.lifecycle.actions import lift_restriction, lift_restrictions, perform_action
 from tests.lifecycle.gateway import PacsSender, parse_outcome
 from tests.lifecycle.harness import ISSUER, PAYEE_BANK, PAYER_BANK, LifecycleHarness
 from tests.lifecycle.histories import ASSET, History
@@ -105,7 +105,7 @@ class HubSender(Sender):
         self.balance_changes[history.name] = self._fetch_balance() - history.funds
         lift_restrictions(harness, payment)
         if "freeze payer" in (*history.before, *history.actions):
-            assert harness.get_role_wallet(PAYER_BANK, "officer").lift(self.account.id)
+            lift_restriction(harness, self.account)
 
     def _fetch_balance(self) -> int:
         self.harness.wait_for_ledger()

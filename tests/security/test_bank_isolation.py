@@ -189,7 +189,7 @@ def list_values(history: History, troubled: History) -> dict[str, Sequence[objec
     records += [f"{kind}/USD" for kind in ("asset", "limits", "calendar")] + ["role/governor"]
     records += [
         f"{kind}/{account}"
-        for kind in ("account", "tier", "signing-limits")
+        for kind in ("account", "tier", "signing-limits", "limit-signers")
         for account in accounts
     ]
     for bank in (2, 3):

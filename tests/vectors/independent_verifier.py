@@ -255,6 +255,8 @@ KINDS = {
     26: "ChangeBank",
     27: "ChangeAsset",
     28: "LiftEpochLimit",
+    29: "SetLimitSigners",
+    30: "UnlinkCustomer",
 }
 SPEC_TYPES = read_spec_types()
 TYPES_BY_KIND = {number: SPEC_TYPES[name] for number, name in KINDS.items()}

@@ -263,7 +263,8 @@ class ApprovalsMixin(SubmissionMixin):
             return None
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                if not was_refused and await self.signatures_required(transaction) == 1:
+                key = transaction.witnesses[0].key
+                if not was_refused and await self.signatures_required(transaction, key) == 1:
                     return None
         except (WalletError, TimeoutError):
             return None  # the ledger refuses a missing signature anyway

@@ -21,6 +21,7 @@ from tallystick.network.wire.transactions import (
     Seize,
     Subject,
     Transaction,
+    UnlinkCustomer,
 )
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet._api.governance import GovernanceMixin, PlannedChange
@@ -111,6 +112,10 @@ class ControlsMixin(GovernanceMixin):
     ) -> Outcome:
         """Lift a restriction, or only some of its flags. Other restrictions remain in effect.
 
+        From protocol level 9, a bank with dual approval needs two reviewers to make this call. The
+        first gets `Rejected` with SECOND_APPROVAL_NEEDED, which counts as their approval for 24
+        hours. The same applies to lowering a blocked amount with `restrict`.
+
         Args:
             holder: The restricted account.
             flags: The `RestrictionFlag` values to lift. Defaults to all of them. Lifting
@@ -153,10 +158,11 @@ class ControlsMixin(GovernanceMixin):
         id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
         timeout_s: float | None = None,
     ) -> Outcome:
-        """Permanently assign accounts of the wallet's bank to one customer.
+        """Assign accounts of the wallet's bank to one customer.
 
         Per-customer limits then apply to the linked accounts combined, including their earlier
-        payments.
+        payments. A link that involves a restricted customer, a reviewer or a role holder can need
+        two reviewers, like `lift`.
 
         Args:
             customer: The customer's pseudonym, from `customer_pseudonym`.
@@ -182,6 +188,38 @@ class ControlsMixin(GovernanceMixin):
                 id=parse_or_generate_id(id),
                 now_ms=self._reference_time_ms(),
             )
+        return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
+
+    async def unlink_customer(
+        self,
+        holder: AccountId | str,
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+        timeout_s: float | None = None,
+    ) -> Outcome:
+        """Remove an account from its customer. Two reviewers must make this call, as for `lift`.
+
+        The customer's restrictions no longer apply to the account. The customer's earlier payments
+        still count towards the limits of both. This requires protocol level 9.
+
+        Args:
+            holder: The account that was linked by mistake.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
+            timeout_s: The maximum time to wait, in seconds.
+
+        Returns:
+            `Settled`, `Rejected` or `Expired`. If the customer is under a legal order, the reason
+            is UNDER_ORDER unless the link is newer than the order and less than 7 days old.
+
+        Raises:
+            NotSent: An argument is invalid. Nothing was sent.
+            NotAccepted: The validators refused to include the transaction in a block.
+            OutcomeUnknown: The transaction may still settle. Pass the error to `fetch_outcome`.
+        """
+        with convert_refusals():
+            payment_id, now_ms = parse_or_generate_id(id), self._reference_time_ms()
+            envelope = build_envelope(self.terms, self.account, payment_id, now_ms, None)
+            draft = UnlinkCustomer(*envelope, parse_account_id(holder))
         return await self._sign_and_send(draft, timeout_s, has_explicit_id=id is not None)
 
     async def replace_seed(

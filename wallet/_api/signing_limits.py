@@ -3,14 +3,22 @@
 The ledger's rule is in `tallystick.network.proofs.signing_limits`.
 """
 
+from collections.abc import Iterable
+
 from tallystick.network.proofs.signing_limits import (
+    LIMIT_SIGNERS,
     decode_limit_usages,
     find_signing_limit_error,
     is_one_key_cancellation,
 )
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Resolve, SetSigningLimits, Transaction
+from tallystick.network.wire.transactions import (
+    Resolve,
+    SetLimitSigners,
+    SetSigningLimits,
+    Transaction,
+)
 from tallystick.wallet._api.queries import QueriesMixin
 from tallystick.wallet.argument_checks import (
     convert_refusals,
@@ -21,6 +29,7 @@ from tallystick.wallet.core.outcomes import Reference, get_instruction
 from tallystick.wallet.core.signing_limits import (
     CANCELLATION_LEVEL,
     LEVEL,
+    SIGNERS_LEVEL,
     LimitAmounts,
     SigningAllowance,
     build_allowance,
@@ -104,7 +113,62 @@ class SigningLimitsMixin(QueriesMixin):
             await self._ensure_asset_known(asset)
         return tuple(build_allowance(usage, self.terms, self.now_ms()) for usage in usages.values())
 
-    async def signatures_required(self, transaction: Transaction) -> int:
+    async def plan_limit_signers(
+        self,
+        keys: Iterable[bytes],
+        *,
+        id: PaymentId | str | None = None,  # noqa: A002  # same keyword as in `pay`
+    ) -> SetLimitSigners:
+        """Build the transaction that names the keys that may use the account's signing limits.
+
+        The other keys can then sign only together. The list outlasts changes of the limits and of
+        the account's keys. The transaction needs the account's full number of signatures.
+
+        Args:
+            keys: Public keys of the wallet's account. If empty, every key may use the limits.
+            id: The idempotency key (see `Wallet.pay`). Random by default.
+
+        Returns:
+            The unsigned transaction.
+
+        Raises:
+            NotSent: A key is not the account's, its threshold is 1, or the network's protocol level
+                is below 9.
+            Unreachable: No node responded.
+        """
+        await self._require_instruction_support("Naming the keys of a signing limit", SIGNERS_LEVEL)
+        account, named_keys = await self.balance(), set(keys)
+        if account.threshold == 1 or not named_keys <= set(account.keys):
+            raise NotSent(
+                RejectReason.NOT_PERMITTED,
+                "the account must need two or more signatures, and have each of the named keys",
+                hint="`tallystick account show` lists its keys and its threshold.",
+            )
+        with convert_refusals():
+            payment_id, now_ms = parse_or_generate_id(id), self._reference_time_ms()
+            envelope = build_envelope(self.terms, self.account, payment_id, now_ms, None)
+        return SetLimitSigners(*envelope, tuple(sorted(named_keys)))
+
+    async def limit_signers(self, account: AccountId | str | None = None) -> tuple[bytes, ...]:
+        """Return the verified list of the keys that may use an account's signing limits.
+
+        Args:
+            account: The account to query. Defaults to the wallet's account.
+
+        Returns:
+            The named public keys, or an empty tuple if every key of the account may use the limits.
+
+        Raises:
+            NotSent: `account` is malformed.
+            Denied: The access token is invalid or lacks permission to read this data.
+            Untrusted: No node returned a response with a valid proof.
+            Unreachable: No node responded.
+        """
+        account_id = self.account if account is None else parse_account_id(account)
+        value = await self._fetch_signing_limits(account_id, "limit-signers")
+        return () if value is None else LIMIT_SIGNERS.decode_trusted(value).keys
+
+    async def signatures_required(self, transaction: Transaction, key: bytes | None = None) -> int:
         """Return the number of signatures that a transaction needs if it is sent now.
 
         Other payments can exhaust the 24-hour signing limit before you send the transaction. If the
@@ -113,6 +177,8 @@ class SigningLimitsMixin(QueriesMixin):
 
         Args:
             transaction: The transaction. Its signatures are ignored.
+            key: The public key that would sign alone. Defaults to the wallet's key. Without either,
+                the result applies to every key of the account.
 
         Returns:
             The account's signature threshold, or 1 for a debit within the account's signing limits.
@@ -125,14 +191,19 @@ class SigningLimitsMixin(QueriesMixin):
             Unreachable: No node responded.
         """
         account_id = AccountId(transaction.account)
-        threshold = (await self.balance(account_id)).threshold
-        if threshold > 1 and await self._can_one_key_cancel(transaction):
-            return 1
-        if threshold == 1 or not transaction.totals_by_asset():
-            return threshold
-        limits_record = await self._fetch_signing_limits(account_id)
-        limit_error = find_signing_limit_error(limits_record, transaction, self.now_ms())
-        return threshold if limit_error else 1
+        account = await self.balance(account_id)
+        if account.threshold == 1 or not await self._is_within_limits(transaction):
+            return account.threshold
+        if key is None and self.signer is not None and self.signer.key in account.keys:
+            key = self.signer.key
+        named_keys = set(await self.limit_signers(account_id) or account.keys)
+        return 1 if named_keys.issuperset([key] if key else account.keys) else account.threshold
+
+    async def _is_within_limits(self, transaction: Transaction) -> bool:
+        if not transaction.totals_by_asset():
+            return await self._can_one_key_cancel(transaction)
+        limits_record = await self._fetch_signing_limits(AccountId(transaction.account))
+        return find_signing_limit_error(limits_record, transaction, self.now_ms()) is None
 
     async def _can_one_key_cancel(self, transaction: Transaction) -> bool:
         """Return whether this cancels a held or queued payment of an account with limits."""
@@ -157,10 +228,12 @@ class SigningLimitsMixin(QueriesMixin):
             instruction.is_authorization or instruction.counterparty
         )
 
-    async def _fetch_signing_limits(self, account_id: AccountId) -> bytes | None:
+    async def _fetch_signing_limits(
+        self, account_id: AccountId, record_type: str = "signing-limits"
+    ) -> bytes | None:
         """Return an account's record, or None if it has none or the nodes predate the record."""
         try:
-            return (await self._fetch_record(f"signing-limits/{account_id.hex()}")).value
+            return (await self._fetch_record(f"{record_type}/{account_id.hex()}")).value
         except NotAccepted as error:
             if error.reason is not RejectReason.BAD_REQUEST:
                 raise

@@ -100,7 +100,7 @@ def build_link_customer(
     now_ms: int,
     valid_for_ms: int | None = None,
 ) -> LinkCustomer:
-    """Build an unsigned transaction that permanently assigns accounts to a customer's pseudonym."""
+    """Build an unsigned transaction that assigns accounts to a customer's pseudonym."""
     for holder in holders:
         check_account("each account", holder)
     sorted_holders = tuple(sorted(set(holders)))
@@ -195,7 +195,7 @@ def customer_pseudonym(key: bytes, customer_number: str) -> bytes:
     """Derive a customer's 32-byte pseudonym from the bank's secret key and customer number.
 
     Letter case, character width and white space in the customer number are ignored. Normalizing the
-    number matters because an account that is linked to the wrong pseudonym can never be relinked.
+    number matters because a link to the wrong pseudonym is hard to undo.
     Leading zeros and punctuation in the customer number are significant.
 
     Args:

@@ -8,7 +8,7 @@ from typing import Final, TypeAlias
 from tallystick.network.proofs.signing_limits import LimitUsage
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import bad_field_error
-from tallystick.network.wire.transactions import SetSigningLimits, SigningLimit
+from tallystick.network.wire.transactions import SetLimitSigners, SetSigningLimits, SigningLimit
 from tallystick.wallet.core.change_description import format_grouped_amount
 from tallystick.wallet.core.tx_builder import Terms
 
@@ -16,6 +16,8 @@ LEVEL: Final = 7
 """The first protocol level with signing limits."""
 CANCELLATION_LEVEL: Final = 8
 """The first at which one key can also cancel a held or queued payment."""
+SIGNERS_LEVEL: Final = 9
+"""The first at which an account can name the keys that may use its limits."""
 
 LimitAmounts: TypeAlias = Mapping[str, tuple[str | Decimal, str | Decimal]]
 """The amounts per payment and per 24 hours, by asset code."""
@@ -86,3 +88,11 @@ def describe_signing_limits(transaction: SetSigningLimits, terms: Terms) -> list
         lines.append(f"  up to {per_payment} per payment and {per_day} in 24 hours")
     lines.append("Everything else needs the account's full number of signatures.")
     return lines
+
+
+def describe_limit_signers(transaction: SetLimitSigners) -> list[str]:
+    """Describe which keys a transaction allows to use signing limits."""
+    limits = f"the signing limits of account {transaction.account.hex()}"
+    if not transaction.keys:
+        return [f"Let every key use {limits}."]
+    return [f"Let only these keys use {limits}:", *(f"  {key.hex()}" for key in transaction.keys)]

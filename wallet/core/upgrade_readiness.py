@@ -105,6 +105,15 @@ LEVEL_FEATURES: Final[Mapping[int, tuple[str, ...]]] = {
         "a bank cannot take a network role by replacing keys, or escape its validator's removal",
         "upgrade every books service first; apps that support level 7 keep working",
     ),
+    9: (
+        "signing limits can name the keys that may use them",
+        "under dual approval, lifting or lowering a restriction takes two reviewers",
+        "so does a link that involves a restricted customer, a reviewer or a role holder",
+        "two people can undo a link",
+        "a hit on an unfunded payment no longer blocks other money on a bank's own account",
+        "a bank with recovered root keys can restrict and rekey its accounts while suspended",
+        "upgrade every books service first; apps that support level 8 keep working",
+    ),
 }
 """User-facing descriptions of what each protocol level adds."""
 

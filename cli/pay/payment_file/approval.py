@@ -58,6 +58,9 @@ async def _needs_approval(wallet: Wallet, account: AccountId, lines: Sequence[Li
         if (await wallet.balance(account)).threshold == 1:
             return False
         limits = {limit.asset: limit for limit in await wallet.signing_limits(account)}
+        named_keys = await wallet.limit_signers(account)
+        if named_keys and wallet.signer is not None and wallet.signer.key not in named_keys:
+            return True
     except Denied:
         return False  # the token cannot prepare approvals either
     except WalletError:

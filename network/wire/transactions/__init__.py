@@ -21,6 +21,7 @@ from tallystick.network.wire.transactions.controls import (
     LinkCustomer,
     Restrict,
     Seize,
+    UnlinkCustomer,
 )
 from tallystick.network.wire.transactions.envelope import (
     NO_ACCOUNT,
@@ -55,7 +56,11 @@ from tallystick.network.wire.transactions.governance import (
 )
 from tallystick.network.wire.transactions.instructions import Instruction, Leg, Redeem, Resolve
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
-from tallystick.network.wire.transactions.signing_limits import SetSigningLimits, SigningLimit
+from tallystick.network.wire.transactions.signing_limits import (
+    SetLimitSigners,
+    SetSigningLimits,
+    SigningLimit,
+)
 from tallystick.network.wire.transactions.validators import (
     ActivateSpare,
     ChangeMembers,
@@ -114,6 +119,7 @@ __all__ = [
     "Ruling",
     "Seize",
     "SetCalendar",
+    "SetLimitSigners",
     "SetSigningLimits",
     "SignatureBytes",
     "SigningLimit",
@@ -122,6 +128,7 @@ __all__ = [
     "Transaction",
     "Transfer",
     "TwoAbove",
+    "UnlinkCustomer",
     "Witness",
     "Witnesses",
     "all_parties",
@@ -368,6 +375,8 @@ Transaction: TypeAlias = (
     | ChangeBank
     | ChangeAsset
     | LiftEpochLimit
+    | SetLimitSigners
+    | UnlinkCustomer
 )
 
 MovesMoney: TypeAlias = Transfer | Issue | Payment

@@ -132,7 +132,7 @@ class ChangePolicy(Envelope, frozen=True, tag=14):
 
 
 class LinkCustomer(Envelope, frozen=True, tag=15):
-    """A transaction in which a bank permanently assigns some of its accounts to one customer."""
+    """A transaction in which a bank assigns some of its accounts to one customer."""
 
     customer: Bytes32
     """The customer's pseudonym, such as a keyed hash of the bank's customer number."""
@@ -148,6 +148,13 @@ class LinkCustomer(Envelope, frozen=True, tag=15):
         if not is_ascending(self.holders):
             return "holders must be unique and sorted in ascending order"
         return None
+
+
+class UnlinkCustomer(Envelope, frozen=True, tag=30):
+    """A transaction with which two people remove an account from its customer, from level 9."""
+
+    holder: Bytes20
+    witnesses: Witnesses = ()
 
 
 class RestrictionFlag(IntFlag):

@@ -1,4 +1,4 @@
-"""The transaction of protocol level 7 that lets one key of a multi-signature account pay alone."""
+"""The transactions that let one key of a multi-signature account pay alone."""
 
 from typing import Annotated
 
@@ -9,6 +9,7 @@ from tallystick.network.wire.transactions.envelope import (
     Amount,
     AssetCode,
     Envelope,
+    KeyBytes,
     Witnesses,
     is_ascending,
 )
@@ -40,3 +41,19 @@ class SetSigningLimits(Envelope, frozen=True, tag=25):
         if any(limit.per_payment_minor > limit.per_day_minor for limit in self.limits):
             return "a limit per payment must not exceed the limit per 24 hours"
         return None
+
+
+class SetLimitSigners(Envelope, frozen=True, tag=29):
+    """A transaction that names the keys that may use the sender's signing limits, from level 9.
+
+    This transaction always requires the account's full signature threshold.
+    """
+
+    keys: Annotated[tuple[KeyBytes, ...], Meta(max_length=bounds.SIGNATURES_MAX)]
+    """Keys of the account, in ascending order. If empty, every key may use the limits."""
+    witnesses: Witnesses = ()
+
+    def find_field_error(self) -> str | None:
+        return (
+            None if is_ascending(self.keys) else "keys must be unique and sorted in ascending order"
+        )

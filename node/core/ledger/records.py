@@ -12,7 +12,9 @@ from typing import Final
 
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.contracts.blocked_amounts import BLOCKABLE
+from tallystick.contracts.customers import LATE_LINK
 from tallystick.contracts.hold_terms import AWAITED_RESULT, HOLD_TERMS
+from tallystick.contracts.second_approvals import OPEN_APPROVALS
 from tallystick.contracts.validator_keys import CLAIMED_KEY, RETIRED_TLS_KEY, RETIRED_VOTE_KEY
 from tallystick.network.proofs.control_records import (
     BANK_LIMITS,
@@ -32,7 +34,12 @@ from tallystick.network.proofs.pending_records import (
     PENDING,
 )
 from tallystick.network.proofs.state_map import StateMap
-from tallystick.network.proofs.state_records import KEY_ORIGIN, SIGNING_LIMITS_KEY, TIER_KEY
+from tallystick.network.proofs.state_records import (
+    KEY_ORIGIN,
+    LIMIT_SIGNERS_KEY,
+    SIGNING_LIMITS_KEY,
+    TIER_KEY,
+)
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.key_filter import KeyFilter
 
@@ -64,8 +71,17 @@ _PER_ITEM: Final = (
     CLAIMED_KEY,
     HOLD_TERMS,
     KEY_ORIGIN,
+    LATE_LINK,
+    OPEN_APPROVALS,
 )
-_UNCACHED_PREFIXES: Final = *_PER_ITEM, DUE, TIER_KEY, RETIRED_TLS_KEY, RETIRED_VOTE_KEY
+_UNCACHED_PREFIXES: Final = (
+    *_PER_ITEM,
+    DUE,
+    TIER_KEY,
+    LIMIT_SIGNERS_KEY,
+    RETIRED_TLS_KEY,
+    RETIRED_VOTE_KEY,
+)
 """Key prefixes of records that are not cached, because they can be numerous and each is read only a
 few times.
 """

@@ -19,6 +19,8 @@ from tallystick.contracts.state_machine import allowed_transaction_types
 from tallystick.network.proofs.signing_limits import (
     find_signing_limit_error,
     is_one_key_cancellation,
+    limit_signers_key,
+    may_use_limits,
     signing_limits_key,
 )
 from tallystick.network.wire.ids import NodeId, ParticipantId
@@ -103,7 +105,7 @@ def _is_within_signing_limits(
     ledger: Ledger, account: Account, transaction: Transaction, time_ms: int | None
 ) -> bool:
     """Return whether one of the account's keys signed what its signing limits allow."""
-    if not has_single_signer(account, transaction.witnesses):
+    if not has_single_signer(account, transaction.witnesses) or not _is_named(ledger, transaction):
         return False
     limits = ledger.state.record(signing_limits_key(transaction.account))
     if find_signing_limit_error(limits, transaction, time_ms) is None:
@@ -113,6 +115,12 @@ def _is_within_signing_limits(
         and decode_level(ledger.state.record(LEVEL_KEY)).guards_pending
         and is_one_key_cancellation(transaction, account.participant, ledger.state.record)
     )
+
+
+def _is_named(ledger: Ledger, transaction: Transaction) -> bool:
+    """Return whether a transaction's only signer may use its account's signing limits."""
+    signers_record = ledger.state.record(limit_signers_key(transaction.account))
+    return may_use_limits(signers_record, transaction.witnesses[0].key)
 
 
 def explain_wrong_keys(
@@ -127,6 +135,8 @@ def explain_wrong_keys(
         transaction,
         clock.estimate_block_time(now_ms, ledger.time_ms),
     )
+    if not _is_named(ledger, transaction):
+        error = "the account's signing limits are reserved for other keys"
     return (
         f"{SECOND_SIGNATURE_DETAIL}{error}. This transaction needs {account.threshold} signatures."
     )

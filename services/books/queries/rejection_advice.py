@@ -250,6 +250,10 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
             "Prepare it again with a new id, have the second person endorse it, and submit it "
             "once the endorsement is final.",
         ),
+        RejectReason.SECOND_APPROVAL_NEEDED: Advice(
+            "First of two approvals",
+            "Ask another reviewer to make the same change within 24 hours.",
+        ),
         RejectReason.ALREADY_LINKED: Advice(
             "The account belongs to another customer",
             "Check the account number. An account cannot be moved to a different customer.",

@@ -114,6 +114,8 @@ KINDS: Final[Mapping[int, str]] = {
     26: "Member bank changed",
     27: "Issuer or supply cap changed",
     28: "Limit on validator set changes lifted",
+    29: "Keys for signing limits named",
+    30: "Account unlinked from its customer",
 }
 """Display name of each transaction type."""
 

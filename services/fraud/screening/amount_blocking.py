@@ -173,7 +173,9 @@ def _plan_block(enforcement: Enforcement) -> _Step:
     if payment.refusal == RejectReason.NOT_PERMITTED.code:  # which never changes
         return _Step()
     # The ledger accepts one block per payment on such an account, so a part would be final.
-    if enforcement.is_pooled and enforcement.free_minor < payment.amount_minor:
+    # An outgoing payment is tried once anyway, because from level 9 funds may never help.
+    may_wait = payment.is_incoming or payment.refusal == UNFUNDED
+    if may_wait and enforcement.is_pooled and enforcement.free_minor < payment.amount_minor:
         return _Step(rechecks=True, refusal=UNFUNDED)
     return _Step(blocks=True)
 

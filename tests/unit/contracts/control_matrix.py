@@ -22,12 +22,13 @@ from tests.vectors.levels.scenario import DAY_MS
 from tests.vectors.levels.settlement import make_short_day
 
 AMOUNT = 100
-CONTROLS = LIMITS, HOLDS, RESTRICTIONS, SCREENS, SIGNING, TWO, STATUS, DAY = (
+CONTROLS = LIMITS, HOLDS, RESTRICTIONS, SCREENS, SIGNING, NAMED, TWO, STATUS, DAY = (
     "limits",
     "holds",
     "restrictions",
     "screening",
     "signing limits",
+    "named keys",
     "two approvers",
     "bank status",
     "business day",
@@ -38,7 +39,7 @@ class Probe(GrantScenario):
     """A ledger on which one control meets an action of Alder or its settlement account, Alice."""
 
     def __init__(self, control):
-        super().__init__(8)
+        super().__init__(9)
         self.control = control
         self.pending = None
 
@@ -60,7 +61,7 @@ class Probe(GrantScenario):
             return None
         transaction = build()
         before = []
-        if self.control == SIGNING:
+        if self.control in (SIGNING, NAMED):
             transaction = with_one_key(transaction)
         if self.control == SCREENS and self.pending is None:
             before.append(self.assess(self.attester, transaction, screening_hit=True))
@@ -78,10 +79,15 @@ class Probe(GrantScenario):
             )
         elif self.control == SCREENS:
             self.expect(self.set_limits(self.alder, SCREENING, for_bank=True))
-        elif self.control == SIGNING and sender is not None:
+        elif self.control in (SIGNING, NAMED) and sender is not None:
             if self.account(sender).threshold == 1:
                 self.expect(self.set_keys(sender, 70, 71))
-            limits = (kinds.SigningLimit("EUR", 1, 1),)
+            if self.control == NAMED:
+                self.expect(
+                    self.sign(kinds.SetLimitSigners, sender, keys=self.get_keys(sender)[1:])
+                )
+            limit = AMOUNT if self.control == NAMED else 1
+            limits = (kinds.SigningLimit("EUR", limit, limit),)
             self.expect(self.sign(kinds.SetSigningLimits, sender, limits=limits))
         elif self.control == TWO:
             self.expect(self.appoint(two_above=0))
@@ -225,6 +231,11 @@ def lift_block(p):
     return p.settles(lambda: p.restrict(p.reviewer, p.savings, lift=BLOCK))
 
 
+def unlink(p):
+    p.expect(p.link(p.reviewer, 1, p.savings))
+    return p.settles(lambda: p.unlink(p.reviewer, p.savings), p.deputy)
+
+
 def change_limits(p):
     p.expect(p.assign_bank_role(p.alder, "limit-author", p.deputy))
     return p.settles(lambda: p.set_limits(p.reviewer, for_bank=True), p.deputy)
@@ -326,7 +337,7 @@ MATRIX = {
     "Attest.ASSESSMENT": Row(attest_late(kinds.Subject.ASSESSMENT, 1 << 16), _NO_REVIEW),
     "Attest.SCREENING": Row(attest_late(kinds.Subject.SCREENING, 0, "screening"), _NO_REVIEW),
     "Attest.SCORE": Row(attest_late(kinds.Subject.SCORE, 0, "score"), _NO_REVIEW),
-    "Cause.FUNDED": Row(net_queue, _NO_REVIEW | {SIGNING: _NO_SENDER}),
+    "Cause.FUNDED": Row(net_queue, _NO_REVIEW | {SIGNING: _NO_SENDER, NAMED: _NO_SENDER}),
     "Issue": Row(issue, _SUPPLY),
     "Redeem": Row(redeem, _SUPPLY),
     "Seize": Row(
@@ -344,9 +355,14 @@ MATRIX = {
     "Resolve.CANCEL": returns_money(resolve(CANCEL, "alice"), signing_limits=_ONE_KEY),
     "Resolve.VOID": returns_money(resolve(ResolveAction.VOID, "bob")),
     "Attest.PAUSE.END": returns_money(end),
-    "Cause.LAPSED": returns_money(expire, signing_limits=_NO_SENDER),
-    "Restrict": grants(
-        lift_block, two="One reviewer lifts the bank's own restrictions, and never an order."
+    "Cause.LAPSED": returns_money(expire, signing_limits=_NO_SENDER, named_keys=_NO_SENDER),
+    "Restrict": grants(lift_block),
+    "LinkCustomer": grants(sends(lambda p: p.link(p.reviewer, 1, p.alice, p.savings))),
+    "UnlinkCustomer": grants(unlink),
+    "SetLimitSigners": grants(
+        sends(lambda p: p.sign(kinds.SetLimitSigners, p.alder, keys=())),
+        two="It needs the account's threshold of two or more.",
+        status=_REPAIR,
     ),
     "OpenAccount": grants(sends(lambda p: p.opening(p.alder)), two="A new account has no rights."),
     "ReplaceKeys": grants(sends(lambda p: p.set_keys(p.reviewer, 72, by=p.alder)), two=_NOTICE),
@@ -392,7 +408,6 @@ _RESTRICTS = "It only restricts."
 _PREPARES = "It only prepares another action of the matrix, which meets the controls."
 INERT = {
     "Instruction.REVIEW": _PREPARES,
-    "LinkCustomer": _RESTRICTS,
     "Attest.PAUSE.PAUSE": _RESTRICTS,
     "Attest.ENDORSEMENT": _PREPARES,
     "Attest.TRAVEL_RULE": "No rule reads it.",

@@ -22,6 +22,7 @@ from tests.unit.contracts.control_matrix import (
     INERT,
     LIMITS,
     MATRIX,
+    NAMED,
     RESTRICTIONS,
     SCREENS,
     SIGNING,
@@ -47,10 +48,11 @@ SOURCES = {
     LIMITS: "aml limits measures releases_limits checks_every_payee_bank sent_amount sent_count received_amount received_count balance",
     HOLDS: "lapses fraud_score monitoring REVIEW",
     RESTRICTIONS: "controls binding_orders NO_DEBITS NO_CREDITS CLOSED BLOCK_AMOUNT",
-    SCREENS: "pauses guards_pending screening",
+    SCREENS: "pauses guards_pending screening blocks_only_funded",
     SIGNING: "",
-    TWO: "roles bank_roles independent_approvals binds_grants",
-    STATUS: "changes_banks SUSPENDED LEAVING LEFT",
+    NAMED: "names_signers",
+    TWO: "roles bank_roles independent_approvals binds_grants separates_duties",
+    STATUS: "changes_banks restricts_after_recovery SUSPENDED LEAVING LEFT",
     DAY: "queues binding_business_day netting",
     None: "number kinds records leaf golden instructions cost expiry_by_bank rotates_validator_keys shares_validator_changes",
 }
@@ -92,6 +94,6 @@ def has_effect(action, control):
 def test_control_stops_action_unless_it_is_exempt(action):
     exempt = MATRIX[action].exempt
     moves_no_money = "moves no money" in exempt.get(LIMITS, "")
-    probed = (SIGNING, TWO, STATUS) if moves_no_money else CONTROLS
+    probed = (SIGNING, NAMED, TWO, STATUS) if moves_no_money else CONTROLS
     assert has_effect(action, None)
     assert {control for control in probed if has_effect(action, control)} == exempt.keys() & probed

@@ -61,6 +61,7 @@ from tests.vectors.levels import (
     queues,
     rotation,
     seeds,
+    separate_duties,
     settlement,
 )
 from tests.vectors.levels.history_builder import (
@@ -486,6 +487,12 @@ SCENARIOS = {
 }
 """Maps each protocol level to the scenarios in its golden history."""
 SCENARIOS[8] = (*SCENARIOS[7], *guarded_payments.SCENARIOS, *bound_grants.SCENARIOS)
+SCENARIOS[9] = (
+    # This scene links a role holder alone, so it waits until its bank's dual approval has ended.
+    *(scene for scene in SCENARIOS[8] if scene is not delegation.freeze_delegated_issuer),
+    *separate_duties.SCENARIOS,
+    delegation.freeze_delegated_issuer,
+)
 
 
 def build_history(level: int) -> HistoryBuilder:

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.contracts.aml.rule_outcome import HOLD
+from tallystick.contracts.state import read_level
 from tallystick.network.wire import bounds
 from tallystick.network.wire.transactions import (
     NO_ACCOUNT,
@@ -44,6 +45,11 @@ SCREENING = limit_row("screening", 0)
 
 class GuardedScenario(BankScenario):
     """Adds what the scenes of level 8 share."""
+
+    def pick_unfunded(self, if_blockable: str, otherwise: str) -> str:
+        """Return an outcome that depends on whether an unfunded payment can be blocked."""
+        only_funded = read_level(self.builder.ledger).blocks_only_funded
+        return otherwise if only_funded else self.pick(if_blockable, otherwise)
 
     def flag(self, payment: Transaction) -> Attest:
         """Return the attester's report of a possible sanctions match."""
@@ -183,11 +189,11 @@ def block_on_settlement_account(builder: HistoryBuilder | int) -> None:
         (s.block(s.attester, s.alice, incoming, 300), allowed),
         (s.unblock(s.attester, s.alice, incoming), allowed),
         (s.block(s.attester, s.alice, incoming, 300), "NOT_PERMITTED"),
-        (s.block(s.attester, s.alice, queued, 2_301), s.pick(UNFUNDED, "NOT_PERMITTED")),
-        (s.block(s.attester, s.alice, queued, 2_300), allowed),
+        (s.block(s.attester, s.alice, queued, 2_301), s.pick_unfunded(UNFUNDED, "NOT_PERMITTED")),
+        (s.block(s.attester, s.alice, queued, 2_300), s.pick_unfunded("SETTLED", "NOT_PERMITTED")),
         (s.restrict(s.attester, s.alice, FREEZE, reference=s.digest(incoming)), "NOT_PERMITTED"),
         (s.seize(s.attester, s.alice, s.savings, 1, reference=s.digest(held)), "NOT_PERMITTED"),
-        (s.transfer(s.alice, s.bob, 1), s.pick("DECLINED", "SETTLED")),
+        (s.transfer(s.alice, s.bob, 1), s.pick_unfunded("DECLINED", "SETTLED")),
         (
             s.restrict(s.attester, s.blocked, FREEZE, reference=b"h" * 32, whole_customer=True),
             s.pick("NOT_PERMITTED", "SETTLED"),
@@ -350,7 +356,9 @@ def block_expired_queued_payment(builder: HistoryBuilder | int) -> None:
     s.skip_to(s.now_ms + 180_000)
     s.sweep()
     assert s.final_label(queued) == "NOT_FUNDED"
-    s.expect((s.block(s.attester, s.alice, queued, 100), s.pick("SETTLED", "NOT_PERMITTED")))
+    s.expect(
+        (s.block(s.attester, s.alice, queued, 100), s.pick_unfunded("SETTLED", "NOT_PERMITTED"))
+    )
 
 
 def block_what_new_keys_revoke(builder: HistoryBuilder | int) -> None:
@@ -369,7 +377,7 @@ def block_what_new_keys_revoke(builder: HistoryBuilder | int) -> None:
     assert s.final_labels(side, queued) == ["KEYS_REPLACED", "REVOKED"]
     assert s.blocks(s.savings) == s.pick({s.digest(side): 70}, {})
     s.expect(
-        (s.block(s.attester, s.alice, queued, 100), s.pick("SETTLED", "NOT_PERMITTED")),
+        (s.block(s.attester, s.alice, queued, 100), s.pick_unfunded("SETTLED", "NOT_PERMITTED")),
         s.resolve(s.bob, other_side, CANCEL),
     )
 

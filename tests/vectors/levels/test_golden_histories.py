@@ -272,7 +272,13 @@ def test_levels_7_and_8_keep_their_budgets_and_limits(module, constants) -> None
 
 @pytest.mark.parametrize(
     ("level", "numbers"),
-    [(4, range(201, 220)), (5, range(220, 240)), (6, range(240, 260)), (7, range(260, 340))],
+    [
+        (4, range(201, 220)),
+        (5, range(220, 240)),
+        (6, range(240, 260)),
+        (7, range(260, 340)),
+        (9, range(340, 360)),
+    ],
 )
 def test_golden_history_covers_every_reject_reason_of_its_level(level: int, numbers: range) -> None:
     history = load_history(level)

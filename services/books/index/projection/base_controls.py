@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
-from sqlalchemy import Connection, Table, func, select, update
+from sqlalchemy import Connection, Table, delete, func, select, update
 
 from tallystick.contracts.protocol_levels import LEVEL, LEVEL_KEY
 from tallystick.network.proofs import control_records as records
@@ -37,7 +37,9 @@ def write_base_controls(
 ) -> None:
     """Write what differs from the tables, at `position` and the following ones."""
     tables = cache.tables.controls
-    linked_accounts = set(connection.scalars(select(tables.customers.c.account)))
+    stale_links = {
+        row.account: row.customer for row in connection.execute(select(tables.customers))
+    }
     role_rows = connection.execute(select(tables.bank_roles).order_by(tables.bank_roles.c.position))
     holders = {(row.bank, row.role): row.holder for row in role_rows}
     restrictions: list[_Row] = []
@@ -51,7 +53,9 @@ def write_base_controls(
             record = records.CONTROLS_RECORD.decode_trusted(value)
             restrictions += [_build_restriction(bank, name, item) for item in record.restrictions]
             limit_sets += [_build_set(bank, name, code, 0, item) for code, item in record.limits]
-            if record.customer and name not in linked_accounts:
+            if stale_links.get(name) == record.customer:
+                del stale_links[name]
+            elif record.customer:
                 link = {"account": name, "bank": bank, "customer": record.customer}
                 links.append(build_row(tables.customers, **link, position=position))
         elif key.startswith((records.NETWORK_LIMITS, records.BANK_LIMITS)):
@@ -71,6 +75,8 @@ def write_base_controls(
             level = LEVEL.decode_trusted(value).level
             if level != connection.scalar(select(func.max(tables.upgrades.c.level))):
                 insert_row(connection, tables.upgrades, position=position, level=level)
+    for account in stale_links.keys() & state.accounts.keys():
+        connection.execute(delete(tables.customers).filter_by(account=account))
     insert_rows(connection, tables.customers, links)
     _replace_versions(connection, tables.restrictions, restrictions, position)
     _replace_versions(connection, tables.limit_sets, limit_sets, position)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
-from sqlalchemy import ColumnElement, Connection, Table, func, insert, or_, select, update
+from sqlalchemy import ColumnElement, Connection, Table, delete, func, insert, or_, select, update
 
 from tallystick.contracts.aml.control_state import ControlState
 from tallystick.contracts.aml.measures import MEASURES, Source, decode_rule_number
@@ -40,6 +40,7 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Seize,
     Transaction,
+    UnlinkCustomer,
 )
 from tallystick.network.wire.transactions.codec import kind_number
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow
@@ -138,6 +139,10 @@ def write_controls(connection: Connection, tables: Tables, events: Sequence[Cont
             )
         elif isinstance(transaction, LinkCustomer):
             writer.link_customer(transaction)
+        elif isinstance(transaction, UnlinkCustomer):
+            connection.execute(
+                delete(tables.controls.customers).filter_by(account=transaction.holder)
+            )
         elif isinstance(transaction, Restrict | Seize):
             writer.apply_restriction(transaction)
         elif isinstance(transaction, ChangeBank):
@@ -272,6 +277,7 @@ class _ControlWriter:
                 is_pooled=is_pooled,
                 per_asset=level.binding_orders,
                 overflows=level.guards_pending,
+                only_funded=level.blocks_only_funded,
             )
             if change is not None:
                 self._write_restriction_version((bank, self._sender), state, change, hit.kind, step)

@@ -35,6 +35,7 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Seize,
     Subject,
+    UnlinkCustomer,
 )
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import PauseAction
@@ -293,7 +294,10 @@ class BlockRows:
         if isinstance(transaction, Change | ChangePolicy):
             for new_asset in transaction.assets:
                 self.cache.existing_assets[new_asset.code] = self.cache.codes[new_asset.code]
-        if isinstance(transaction, ChangePolicy | LinkCustomer | Restrict | Seize | RaiseLevel):
+        if isinstance(
+            transaction,
+            ChangePolicy | LinkCustomer | UnlinkCustomer | Restrict | Seize | RaiseLevel,
+        ):
             self.batch.controls.append(ControlEvent(position, transaction))
         if (
             isinstance(transaction, ChangeBank)

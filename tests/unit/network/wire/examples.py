@@ -48,12 +48,14 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Ruling,
     Seize,
+    SetLimitSigners,
     SetSigningLimits,
     SigningLimit,
     Subject,
     Transaction,
     Transfer,
     TwoAbove,
+    UnlinkCustomer,
     Witness,
 )
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
@@ -353,6 +355,8 @@ EVERY_KIND: tuple[Transaction, ...] = (
     admit_bank(),
     change_asset(),
     LiftEpochLimit(*_COMMON),
+    SetLimitSigners(*_COMMON, admit_bank().keys),
+    UnlinkCustomer(*_COMMON, _HOLDER),
 )
 
 

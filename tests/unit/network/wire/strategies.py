@@ -35,11 +35,13 @@ from tallystick.network.wire.transactions import (
     Resolve,
     Restrict,
     Seize,
+    SetLimitSigners,
     SetSigningLimits,
     SigningLimit,
     Transaction,
     Transfer,
     TwoAbove,
+    UnlinkCustomer,
     Witness,
 )
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
@@ -375,4 +377,6 @@ TRANSACTIONS: st.SearchStrategy[Transaction] = st.one_of(
     BANK_CHANGES,
     ASSET_CHANGES,
     st.builds(LiftEpochLimit, **_COMMON),
+    st.builds(SetLimitSigners, **_COMMON, keys=st.lists(KEYS, max_size=3).map(tuple)),
+    st.builds(UnlinkCustomer, **_COMMON, holder=ACCOUNTS),
 )
