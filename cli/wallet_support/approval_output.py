@@ -12,7 +12,11 @@ from tallystick.cli.wallet_support.output import (
     show_json,
     show_pairs,
 )
-from tallystick.wallet.core.approval_terms import Description, TransactionDescriber
+from tallystick.wallet.core.approval_terms import (
+    Description,
+    TransactionDescriber,
+    read_paid_request,
+)
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet
@@ -33,7 +37,8 @@ def describe_approval(approval: "ListedApproval", wallet: "Wallet") -> Descripti
 
         summary = approval_messages.summarize_message(approval.message)
         return approval_messages.add_message_facts(description, summary)
-    return description.with_reference(approval.reference_text or "")
+    request = read_paid_request(approval.transaction, approval.payment_request or "")
+    return description.with_request(request).with_reference(approval.reference_text or "")
 
 
 def build_approval_document(approval: "ListedApproval", wallet: "Wallet") -> dict[str, Any]:

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 from msgspec import json
-from playwright.sync_api import Browser
+from playwright.sync_api import Browser, expect
 from sqlalchemy import insert
 
 from tallystick.common.errors import OperationalError
@@ -437,6 +437,51 @@ def test_tours_reach_every_route_and_template(site: Site) -> None:
     }
     missing = sorted(routes - site.log.routes) + sorted(templates - set(site.log.templates))
     assert not missing, f"add these to a tour: {missing}"
+
+
+def test_unlocked_key_signs_across_pages_until_it_is_locked(site: Site) -> None:
+    bank = site.approving_bank
+    with sign_in(site.browser, site.log, bank.pages, bank.token(ANNA), BEN) as user:
+        tab = user.tab
+        tab.clock.install()
+        lock_button = tab.get_by_role("button", name="Lock my key")
+
+        def click(name: str, role: str = "button") -> None:
+            tab.get_by_role(role, name=name, exact=True).click()
+
+        def prepare(*, unlocks: bool, keeps: bool = True) -> None:
+            click("Pay", "link")
+            user.fill(payee="Birch & Sons <Bank>", amount="1", asset="USD")
+            click("Review payment")
+            expect(tab.locator("#said")).to_be_empty()
+            if unlocks:
+                tab.get_by_text("Sign with a keystore file").click()
+                user.choose_keystore(ANNA)
+                tab.get_by_label("Keep my key unlocked").set_checked(keeps)
+            click("Sign and request approval")
+            user.sees(f"Prepared by anna with key {key_signer(ANNA).key.hex()[:12]}")
+            user.fill(reason="Not due")
+            click("Withdraw")
+            user.sees("Nothing was sent")
+
+        prepare(unlocks=True, keeps=False)
+        expect(lock_button).to_be_hidden()
+        prepare(unlocks=True)
+        click("Accounts", "link")
+        expect(tab).to_have_title(re.compile("^Accounts"))
+        tab.go_back()
+        user.sees("Nothing was sent")
+        for _ in range(2):
+            tab.clock.fast_forward("03:00")
+            prepare(unlocks=False)
+        stored = "async () => [localStorage.length, Object.keys(sessionStorage), await indexedDB.databases()]"
+        assert tab.evaluate(stored) == [0, ["htmx-current-path-for-history"], []]
+        with tab.workers[-1].expect_event("close"):
+            tab.clock.fast_forward("05:00")
+        expect(lock_button).to_be_hidden()
+        prepare(unlocks=True)
+        with tab.workers[-1].expect_event("close"):
+            lock_button.click()
 
 
 def test_only_the_books_service_and_the_verifier_have_pages() -> None:

@@ -445,6 +445,7 @@ def web3_events(harness: LifecycleHarness, account: Account) -> list[int]:
 PAGE_STATUSES = {
     "Settled": "settled",
     "Rejected": "rejected",
+    "Cancelled": "rejected",
     "Expired": "expired",
     "Held for review": "held",
     "Previously held": "held",

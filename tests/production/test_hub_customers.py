@@ -5,20 +5,10 @@ from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
 from localnet.production_approvals import find_approval
-from localnet.production_bank import ProductionBank
+from tests.production.cases import list_cases, wait_for_case
 from tests.production.pages import sign_in
 
 SETTLED = Status("ACSC")
-
-
-def list_cases(bank: ProductionBank, name: str) -> list[dict]:
-    cases = bank.staff["olga"].fetch("/v1/cases?limit=200")["cases"]
-    return [case for case in cases if case.get("customer_name") == name]
-
-
-def wait_for_case(bank: ProductionBank, name: str) -> dict:
-    (case,) = wait_until(lambda: list_cases(bank, name), f"no case about {name}", BUSY_S)
-    return bank.staff["olga"].fetch(f"/v1/cases/{case['number']}")
 
 
 def test_structuring_case_is_about_one_customer(production: ProductionNetwork) -> None:

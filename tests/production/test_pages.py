@@ -62,3 +62,22 @@ def test_both_banks_see_a_gateway_payment_and_their_money(production: Production
         assert (creditor if bank is payer else debtor).name in treasury
         balance = f"{bank.fetch_balance_minor() / 100:,.2f}"
         assert balance in treasury.partition("Recent activity")[2]
+
+
+def test_both_banks_see_a_recall_on_its_payment_only(production: ProductionNetwork) -> None:
+    payer, payee = production.banks
+    customers = payer.hub.new_customer(), payee.hub.new_customer()
+    (order, _), (other, _) = (payer.hub.pay(*customers, amount) for amount in ("7.00", "8.00"))
+    payee.hub.wait_for_incoming(order)
+    sender, receiver = (sign_in(bank, bank.staff["ben"].token) for bank in production.banks)
+    assert payer.hub.recall(order) == "PDCR"
+    assert "No final answer yet" in read_payment_page(
+        sender, order.uetr, "Recalled by your payment"
+    )
+    read_payment_page(receiver, order.uetr, "Recalled by the debtor's bank")
+    for user in (sender, receiver):
+        assert "Recall" not in read_payment_page(user, other.uetr, "Settled")
+    path = sender.open(f"/search?q={order.uetr}").headers["location"]
+    payee.hub.send_return(order)
+    assert payer.hub.wait_for_resolution(order) == "CNCL"
+    assert "Recall accepted" in sender.open(path).text

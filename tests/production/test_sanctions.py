@@ -1,56 +1,18 @@
 """Sanctioned money stays blocked in both directions, while the root keys are offline."""
 
 from itertools import permutations
-from types import SimpleNamespace
 
 from localnet.hub_messages import Order
 from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
 from localnet.production_bank import LISTED_PERSON, ProductionBank
+from tests.production.cases import find_open_hit, hold_back, read_blocked_minor, wait_until_blocked
 from tests.production.pages import connect_to_books, sign_in
-
-
-def read_blocked_minor(bank: ProductionBank) -> int:
-    path = f"/v1/restrictions?account={bank.settlement_account}&limit=200"
-    restrictions = bank.staff["olga"].fetch(path)["restrictions"]
-    return sum(int(restriction["amount_minor"]) for restriction in restrictions)
-
-
-def wait_until_blocked(bank: ProductionBank, amount_minor: int) -> None:
-    message = f"{bank.name} has not blocked {amount_minor}"
-    wait_until(lambda: read_blocked_minor(bank) == amount_minor, message, BUSY_S)
-
-
-def find_open_hit(bank: ProductionBank, name: str) -> SimpleNamespace:
-    def find_hits() -> list[SimpleNamespace]:
-        fetch = bank.staff["olga"].fetch
-        return [
-            SimpleNamespace(case=case["number"], **hit)
-            for case in fetch("/v1/cases?source=sanctions")["cases"]
-            for hit in fetch(f"/v1/cases/{case['number']}")["hits"]
-            if (hit["screened_name"], hit["state"]) == (name, "open")
-        ]
-
-    (hit,) = wait_until(find_hits, f"{bank.name} has no hit on {name}", BUSY_S)
-    return hit
 
 
 def decide(bank: ProductionBank, officer: str, command: str, hit) -> str:
     return bank.staff[officer].run("hits", command, str(hit.case), hit.id, "--reason", "Checked")
-
-
-def hold_back(payer: ProductionBank, payee: ProductionBank, amount: str):
-    """Send a payment whose debtor only the payee's bank lists. Return it with its hit."""
-    blocked_minor, debtor = read_blocked_minor(payee), payer.hub.new_customer(payee.listed_name)
-    order, status = payer.hub.pay(debtor, payee.hub.new_customer(), amount)
-    assert status == Status("ACSC")
-    wait_until_blocked(payee, blocked_minor + order.amount_minor)
-    notification = payee.hub.wait_for_booking(order)
-    assert notification.find("AddtlNtryInf").startswith("Unapplied funds")
-    assert order.creditor.iban.encode() not in notification.content
-    assert payee.hub.find_messages("received", order.uetr) == []
-    return order, find_open_hit(payee, payee.listed_name)
 
 
 def assert_no_reason(production: ProductionNetwork, order: Order) -> None:

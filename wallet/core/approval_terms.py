@@ -8,7 +8,9 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final, TypeAlias, assert_never
 
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import (
     Decide,
     Instruction,
@@ -27,6 +29,7 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
 from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.payment_request import PaymentRequest
 from tallystick.wallet.core.tx_builder import Terms
 
 Approvable: TypeAlias = (
@@ -109,12 +112,28 @@ def list_named_accounts(transaction: Approvable) -> set[bytes]:
     return {getattr(part, name) for part in parts for name in fields if hasattr(part, name)}
 
 
+def read_paid_request(transaction: Transaction, text: str) -> PaymentRequest | None:
+    """Return the payment request in `text` if the transaction commits to it, and otherwise None."""
+    try:
+        request = PaymentRequest.read(text) if text else None
+    except Refused:
+        return None
+    return request if request and request.commitment == get_payment_reference(transaction) else None
+
+
 @dataclass(frozen=True, slots=True)
 class Description:
     """A transaction in words: a one-line title, and every term that affects what it does."""
 
     title: str
     facts: tuple[Fact, ...]
+
+    def with_request(self, request: PaymentRequest | None) -> "Description":
+        """Show the reference of the request that the transaction pays, in place of its hash."""
+        if request is None or not request.reference:
+            return self
+        facts = tuple(fact for fact in self.facts if fact[1] != request.commitment.hex())
+        return Description(self.title, facts).with_reference(request.reference)
 
     def with_reference(self, reference: str) -> "Description":
         """Show the text whose hash is the transaction's id, if there is one, in place of the id."""

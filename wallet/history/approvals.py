@@ -21,7 +21,7 @@ from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId, TxDigest
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.approval_terms import BATCH_MAX, Approvable
+from tallystick.wallet.core.approval_terms import BATCH_MAX, Approvable, read_paid_request
 from tallystick.wallet.errors import (
     BadFile,
     DecisionUnknown,
@@ -86,6 +86,7 @@ class ListedApproval:
         batch_size: In a grouped list, the number of approvals that this entry represents.
         file_name: The name of the file that the payment came from, if any. The payments in a file
             are approved together, as one batch.
+        payment_request: The text of the payment request that the transaction commits to.
     """
 
     id: str
@@ -100,6 +101,7 @@ class ListedApproval:
     batch: str | None = None
     batch_size: int = 1
     file_name: str | None = None
+    payment_request: str | None = None
 
     @property
     def reference(self) -> Reference:
@@ -171,6 +173,7 @@ class _ApprovalResponse(Struct, frozen=True):
     batch: str | None = None
     batch_size: int = 1
     file_name: str | None = None
+    payment_request: str | None = None
 
 
 class _ApprovalPage(Struct, frozen=True):
@@ -218,10 +221,18 @@ class ApprovalsClient:
         approval = self._verify_approval(await self._request(path, _ApprovalResponse))
         return _require_matching_id(approval, prefix)
 
-    async def prepare(self, raw: bytes, payee_credential: str) -> ListedApproval:
+    async def prepare(self, raw: bytes, payee_credential: str, request: str = "") -> ListedApproval:
         """List a transaction that has one signature."""
         body = {"transaction": raw.hex(), "payee_credential": payee_credential}
-        return self._verify_approval(await self._request("/v1/approvals", _ApprovalResponse, body))
+        if request:
+            body["payment_request"] = request
+        try:
+            response = await self._request("/v1/approvals", _ApprovalResponse, body)
+        except NotAccepted as error:
+            if not request or "payment_request" not in error.detail:
+                raise
+            return await self.prepare(raw, payee_credential)  # an earlier release lacks the field
+        return self._verify_approval(response)
 
     async def post_signature_or_decline(
         self, id_: str, step: str, body: Mapping[str, str]
@@ -267,6 +278,10 @@ class ApprovalsClient:
         text = fields["reference_text"] = fields.pop("reference")
         if text and not (is_free_text_reference(text) and to_payment_id(text) == transaction.id):
             raise Untrusted("the books service returned a reference that the transaction lacks")
+        if response.payment_request and not read_paid_request(
+            transaction, response.payment_request
+        ):
+            raise Untrusted("the books service returned another request than the one that is paid")
         if response.message is not None:
             document = fields["message"] = response.message.document.encode()
             root = message_root(bytes.fromhex(response.message.salt), content_hash(document))

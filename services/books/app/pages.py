@@ -12,6 +12,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http import middleware
 from tallystick.server.http.route import Handler, add_endpoints
 from tallystick.services.books.api.access_recorder import AccessRecorder
+from tallystick.services.books.app.work import load_work
 from tallystick.services.books.compliance import hold_review
 from tallystick.services.books.compliance import overview as compliance
 from tallystick.services.books.compliance.cases import access_log_pages as access_log
@@ -134,7 +135,16 @@ def register_pages(
     renderer = PageRenderer(books.genesis, zone, sessions)
     recorder = AccessRecorder(books)
     app[WEB_DEPENDENCIES] = WebDependencies(
-        books, sign_in, sessions, renderer, zone, now_ms, recorder, list_payment_hits, issuers
+        books,
+        sign_in,
+        sessions,
+        renderer,
+        zone,
+        now_ms,
+        recorder,
+        list_payment_hits,
+        load_work,
+        issuers,
     )
     if submitter is not None:
         app[payment_form.SUBMITTER] = submitter

@@ -4,7 +4,7 @@ The gateway shares the bank's store and owns the format of its messages, so it i
 `MessageSource`. Nothing is copied or cached, and an erased message disappears immediately.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
@@ -102,6 +102,14 @@ class MessageProgress(NamedTuple):
     """When an incoming message was found clear under the lists in force."""
 
 
+class RecallEvent(NamedTuple):
+    """A recall of a payment (camt.056), or its answer. It has none of the message's free text."""
+
+    time_ms: int
+    title: str
+    detail: str = ""
+
+
 class MessageSource(Protocol):
     """Reads a bank's payment messages. Results are empty unless the store belongs to `bank`."""
 
@@ -120,6 +128,12 @@ class MessageSource(Protocol):
         self, connection: Connection, bank: int, payments: Collection[MessageKey]
     ) -> Mapping[MessageKey, MessageProgress]:
         """Return the progress of those payments that have a stored message."""
+        ...
+
+    def read_recalls(
+        self, connection: Connection, vault: Vault, bank: int, payment: MessageKey
+    ) -> Sequence[RecallEvent]:
+        """Return the recalls of a payment that has a `MessageProgress`, and their answers."""
         ...
 
     def search(

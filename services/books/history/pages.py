@@ -28,11 +28,10 @@ from tallystick.services.books.payments.instructions import (
     SignedInstruction,
     load_signed_instruction,
 )
-from tallystick.services.books.payments.queue_option import QueueOffer, build_queue_offer
+from tallystick.services.books.payments.queue_option import build_queue_url, explain_outcome
 from tallystick.services.books.queries.account_lookup import get_allowance
 from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.current_payments import list_current_payments
-from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.governance_changes import (
     ChangeQuery,
     list_governance_changes,
@@ -44,6 +43,7 @@ from tallystick.services.books.queries.receipt_redaction import (
     can_read_receipt,
     fetch_visible_receipt,
 )
+from tallystick.services.books.queries.rejection_advice import Advice
 from tallystick.services.books.queries.resubmissions import find_resubmission
 from tallystick.services.books.web.list_filters import parse_payment_list_filters
 from tallystick.services.books.web.page_table import PageTable
@@ -115,7 +115,8 @@ class _PaymentPageData(NamedTuple):
     fraud_alert: FraudAlertView | None
     resubmission: IndexedPayment | None
     instruction: SignedInstruction | None
-    offer: QueueOffer | None
+    queue_url: str | None
+    advice: Advice
 
 
 @PAGES.add("GET /payments/{place}", "GET /payments/{place}/verdict")
@@ -129,8 +130,6 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
     data = await run_query(page_request.request, _load_payment_page, page_request, position)
     payment = data.payment
     hold_outcome = payment.hold_outcome
-    offer = data.offer
-    offer_advice = offer.advice if offer else None
     return page_request.render_page(
         "payment.html",
         data.as_of,
@@ -148,8 +147,8 @@ async def show_payment_page(page_request: PageRequest) -> web.StreamResponse:
         has_ended=hold_outcome is not None and hold_outcome.ended is not None,
         has_receipt=can_read_receipt(page_request.viewer, payment),
         uetr=parse_uetr_id(payment.id),
-        advice=offer_advice or advice_for_entry(payment),
-        queue_url=offer.url if offer is not None and can_sign(page_request) else None,
+        advice=data.advice,
+        queue_url=data.queue_url if can_sign(page_request) else None,
     )
 
 
@@ -174,7 +173,8 @@ def _load_payment_page(
         find_fraud_alert(snapshot, viewer, payment),
         find_resubmission(named_snapshot, viewer, payment.payer.account, payment),
         load_signed_instruction(named_snapshot, viewer, payment),
-        build_queue_offer(snapshot, viewer, payment),
+        build_queue_url(snapshot, viewer, payment),
+        explain_outcome(snapshot, viewer, payment),
     )
 
 

@@ -15,6 +15,7 @@ from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.cases.payment_cases import find_payment_cases
 from tallystick.services.books.compliance.cases.pending_payments import (
     PaymentHit,
@@ -40,6 +41,7 @@ from tallystick.services.books.payments.approvals.queries import (
     ApprovalView,
     list_payment_approvals,
 )
+from tallystick.services.books.payments.queue_option import explain_outcome
 from tallystick.services.books.queries.current_payments import (
     attach_later_statuses,
     build_message_key,
@@ -194,6 +196,8 @@ class _TimelineBuilder:
             *_iter_departure(progress),
             *self._iter_reversals(),
         )
+        if progress is not None:
+            steps = self._add_recalls(list(steps))
         hits: Sequence[PaymentHit] = () if self._screening is None else self._screening.hits
         if self._is_officer and self._pending is not None and not hits:
             hits = list_payment_hits(snapshot, viewer, self._pending.digest, self._compliance)
@@ -201,6 +205,19 @@ class _TimelineBuilder:
         numbers = {number for own_numbers in cases.values() for number in own_numbers}
         numbers.update(hit.case_number for hit in hits if hit.case_number is not None)
         return Timeline(latest, steps, self._find_wait(progress), hits, sorted(numbers))
+
+    def _add_recalls(self, steps: list[Step]) -> tuple[Step, ...]:
+        snapshot, bank = self._snapshot, self._viewer.staff_bank
+        if snapshot.messages and snapshot.vault and bank is not None:
+            key = build_message_key(self._latest)
+            for event in snapshot.messages.read_recalls(
+                snapshot.connection, snapshot.vault, bank, key
+            ):
+                index = len(steps)
+                while index > 1 and (steps[index - 1].time_ms or 0) > event.time_ms:
+                    index -= 1
+                steps.insert(index, Step("received", *event))
+        return tuple(steps)
 
     def _read_progress(self, payment: IndexedPayment) -> MessageProgress | None:
         if payment.message is None and payment.payer.participant == self._viewer.staff_bank:
@@ -272,7 +289,10 @@ class _TimelineBuilder:
                 step = Step("queued", time_ms, _PENDING_TITLES[PendingState(self._pending.state)])
             else:
                 title = "Expired" if outcome.status is Status.EXPIRED else "Rejected"
-                step = Step("failed", time_ms, title, advice_for_entry(outcome).title)
+                if outcome.reason in (RejectReason.CANCELLED, RejectReason.REVOKED):
+                    title = "Cancelled"
+                advice = explain_outcome(self._snapshot, self._viewer, outcome)
+                step = Step("failed", time_ms, title, advice.title)
             yield place.position, step._replace(path=f"/payments/{place}")
 
     def _iter_reversals(self) -> Iterator[Step]:
@@ -306,11 +326,12 @@ class _TimelineBuilder:
                 return None
             is_held = self._screening is not None and self._screening.state == "held"
             return Wait(review if is_held else _REVIEW_BY_BANK)
-        digest = pending.digest.hex()
+        digest, until_ms = pending.digest.hex(), pending.until_ms
         if pending.state == PendingState.QUEUED:
             queued = find_queued_payment(self._snapshot, self._viewer, pending.digest)
             subject = _QUEUE_WAITS[queued.waiting_for] if queued else "its turn in the queue"
             path = f"/queue/{digest}" if queued else ""
+            until_ms = queued.expires_ms if queued else until_ms
         elif pending.state == PendingState.REVIEW:
             is_half_approved = pending.decision is not None and self._is_payers_bank
             subject = "a second reviewer" if is_half_approved else _REVIEW_BY_BANK
@@ -319,7 +340,7 @@ class _TimelineBuilder:
             subject = "capture" if pending.state == PendingState.CAPTURE else "the counterparty"
             path = f"/pending/{digest}"
         is_paused = latest.later_status is LaterStatus.UNDER_REVIEW
-        return Wait(review if is_paused else subject, pending.until_ms, path)
+        return Wait(review if is_paused else subject, until_ms, path)
 
 
 def _load_pending_row(snapshot: ReadSnapshot, payment: IndexedPayment) -> Row[Any] | None:

@@ -43,7 +43,7 @@ from tallystick.services.books.web.browser_signatures import (
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
-from tallystick.wallet.core.approval_terms import Approvable, Description
+from tallystick.wallet.core.approval_terms import Approvable, Description, read_paid_request
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.history.approval_messages import (
@@ -71,7 +71,7 @@ async def show_approvals_page(page_request: PageRequest) -> web.StreamResponse:
             list_approvals, name == "open", cursor, page_request.now_ms, True
         )
         rows = await page_request.run_query(
-            _describe_approvals, page.approvals, page_request.pages.zone
+            describe_approvals, page.approvals, page_request.pages.zone
         )
         values[name] = {"rows": rows, "next": page.next, "is_later": cursor is not None}
     return page_request.render_page(
@@ -96,7 +96,9 @@ async def prepare_approval(page_request: PageRequest) -> web.StreamResponse:
     actions = build_actions(page_request)
     draft = decode_form_transaction(form)
     signer = recover_signer(form.get("signature", ""), actions.digester.digest(draft))
-    view = await actions.prepare(draft, *signer, form.get("payee_credential", ""))
+    view = await actions.prepare(
+        draft, *signer, form.get("payee_credential", ""), form.get("request", "")
+    )
     await save_reference(page_request, draft, form.get("reference", ""))
     return redirect(f"/approvals/{view.id}")
 
@@ -158,7 +160,7 @@ async def _render_approval(
         request, get_approval, viewer, request.match_info["approval"], page_request.now_ms
     )
     described_views = await page_request.run_query(
-        _describe_approvals, [view], page_request.pages.zone
+        describe_approvals, [view], page_request.pages.zone
     )
     _, description, _ = described_views[0]
     pseudonym = await build_actions(page_request).get_pseudonym()
@@ -181,13 +183,15 @@ async def _render_approval(
     )
 
 
-def _describe_approvals(
+def describe_approvals(
     snapshot: ReadSnapshot, viewer: Viewer, views: Sequence[ApprovalView], zone: Zone
 ) -> list[tuple[ApprovalView, Description, MessageSummary | None]]:
+    """Return each approval with its terms in words, and with its message if it has one."""
     rows = []
     for view in views:
         transaction = cast("Approvable", view.stored.transaction)
         description = describe_for_viewer(snapshot, viewer, transaction, zone)
+        description = description.with_request(read_paid_request(transaction, view.stored.request))
         summary = None
         if view.stored.message is not None:
             summary = summarize_message(view.stored.message.document)

@@ -1,6 +1,6 @@
 """The payment form's option to queue, and the offer to queue a payment that was rejected."""
 
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import urlencode
 
 from sqlalchemy import or_, select
@@ -8,6 +8,7 @@ from sqlalchemy import or_, select
 from tallystick.network.proofs.business_calendar import CalendarRecord, Phase
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.proofs.pending_records import PendingState
+from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
 from tallystick.network.wire.money import format_amount
@@ -20,8 +21,10 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.decoded_transactions import PAYMENT, TRANSFER
 from tallystick.services.books.payments.duplicate_check import can_derive_retry_id
 from tallystick.services.books.queries.business_dates import load_current_calendar
+from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.limit_rows import get_bank_role_holders
 from tallystick.services.books.queries.name_lookup import lookup_account_number, lookup_asset_number
+from tallystick.services.books.queries.payments import get_payment_legs
 from tallystick.services.books.queries.rejection_advice import Advice
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.wallet.core import instruction_builder
@@ -34,15 +37,6 @@ _BEHIND_QUEUE_ADVICE: Final = Advice(
     "No money was moved. The account had enough funds, but an urgent or high payment in its queue "
     "must settle first. Queue this payment, or fund or cancel the other one.",
 )
-
-
-class QueueOffer(NamedTuple):
-    """The offer to queue a plain payment that the ledger rejected."""
-
-    url: str | None
-    """The payment form, filled in with this payment. None if the retry's id cannot be derived."""
-    advice: Advice | None
-    """The explanation, if the reason code alone would mislead."""
 
 
 def can_queue(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> bool:
@@ -101,10 +95,8 @@ def _next_opening_ms(calendar: CalendarRecord, now_ms: int) -> int:
     return day.close_ms if next_day is None else next_day.open_ms
 
 
-def build_queue_offer(
-    snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPayment
-) -> QueueOffer | None:
-    """Return the offer to queue a rejected payment, or None if a queue would not help.
+def build_queue_url(snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPayment) -> str | None:
+    """Return the payment form that queues a rejected payment, or None if that is not possible.
 
     A payment with a message or a payment request must be sent again from its source. The URL
     identifies the payment by its position, because a reference can contain personal data.
@@ -128,10 +120,21 @@ def build_queue_offer(
         "occasion": payment.id.hex(),
         "replaces": str(payment.place),
     }
-    lacked_funds = payment.reason is RejectReason.INSUFFICIENT_FUNDS
-    was_blocked = lacked_funds and _was_behind_queue(snapshot, payment, asset.code, amount_minor)
-    url = f"/pay?{urlencode(fields)}" if can_derive_retry_id(payment) else None
-    return QueueOffer(url, _BEHIND_QUEUE_ADVICE if was_blocked else None)
+    return f"/pay?{urlencode(fields)}" if can_derive_retry_id(payment) else None
+
+
+def explain_outcome(snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPayment) -> Advice:
+    """Return the advice for a payment. The ledger reports one behind the queue as unfunded."""
+    if (
+        payment.reason is RejectReason.INSUFFICIENT_FUNDS
+        and payment.status is Status.REJECTED
+        and not viewer.is_customer
+        and payment.asset is not None
+        and len(get_payment_legs(snapshot, viewer, payment.place)) == 1
+        and _was_behind_queue(snapshot, payment, payment.asset.code, payment.asked_minor or 0)
+    ):
+        return _BEHIND_QUEUE_ADVICE
+    return advice_for_entry(payment)
 
 
 def _was_behind_queue(

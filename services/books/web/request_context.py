@@ -21,6 +21,8 @@ from tallystick.server.http.error_responses import RETRY_AFTER_S
 from tallystick.server.http.middleware import MIDDLEWARE, get_path_pattern
 from tallystick.server.http.route import Handler
 from tallystick.services.books.api.access_recorder import AccessRecorder
+from tallystick.services.books.api.dependencies import run_query
+from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.api.shard_routing import ShardScope, require_page_on_shard
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
@@ -60,6 +62,8 @@ class WebDependencies:
     recorder: AccessRecorder
     list_payment_hits: Callable[[ReadSnapshot, Viewer, bytes, bool], Sequence[object]]
     """The compliance package's query, which the payment pages cannot import."""
+    load_work: Callable[[ReadSnapshot, "PageRequest"], Mapping[str, object]]
+    """Finds what waits for the user, which involves several features."""
     issuers: OidcSignIn | None = None
     """Identity providers offered in addition to token sign-in."""
 
@@ -264,6 +268,7 @@ def require_sign_in(
             await require_page_on_shard(pages.books, request, identity.viewer, shard)
             if (action := logged_methods.get(request.method)) is not None:
                 await _log_personal_data_access(page_request, action)
+            await _load_work(page_request)
             return await handler(page_request)
         except Refused as refusal:
             return render_error_page(request, refusal.reason, refusal.detail, identity)
@@ -277,6 +282,21 @@ def require_sign_in(
             return _render_failure(request, identity, "failed.html", 500)
 
     return handle_request
+
+
+async def _load_work(page_request: PageRequest) -> None:
+    """Give the templates the user's `own_work`, which stays None if it cannot be read."""
+    request, identity = page_request.request, page_request.identity
+    is_needed = request.path == "/" or "HX-Request" not in request.headers
+    if is_needed and (identity.token or identity.compliance):
+        try:
+            work = await run_query(request, page_request.pages.load_work, page_request)
+            page_request.template_values["own_work"] = work
+        except (Refused, OperationalError):
+            if MIN_HEIGHT in request.query:  # the handler would wait for the same block again
+                raise
+        except Exception:  # one unreadable item must not take down every page
+            log.exception("cannot find the user's work")
 
 
 async def _log_personal_data_access(page_request: PageRequest, action: AccessAction) -> None:

@@ -210,6 +210,7 @@ class PageRenderer:
             "here": "/" + request.path.split("/")[1],
             "again": request.path_qs,
             "sought": "",
+            "own_work": None,
             "mark": self.sessions.csrf_token(browser_id),
             "zone_name": self._zone.name(now_ms),
             "clock_or_day": self._make_time_formatter(today.from_ms, today.to_ms),
@@ -244,6 +245,8 @@ class PageRenderer:
         status_line = self._environment.get_template("as_of.html").render(context)
         if seen_hash in {BUSY, context["seen"]}:
             return status_line
+        if context["own_work"] is not None:
+            status_line += self._environment.get_template("tabs.html").render(context)
         return (
             f'{status_line}<div id="live" class="stack" hx-swap-oob="innerHTML">{live_html}</div>'
         )

@@ -22,6 +22,7 @@ from tallystick.services.iso.messages.data_subjects import bank_identifier
 from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.iso.reports.message_lookup import StoredMessages, instructed_amount
 from tallystick.services.iso.reports.message_progress import read_message_progress
+from tallystick.services.iso.reports.recall_history import read_recalls
 from tallystick.services.iso.reports.report_entries import ReportedPayment
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import decode_key
@@ -43,6 +44,8 @@ MATCHES_MAX: Final = 200
 
 class GatewayMessages:
     """Implements `MessageSource` on the gateway's tables."""
+
+    read_recalls = staticmethod(read_recalls)
 
     def read_messages(
         self,

@@ -22,7 +22,10 @@ from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Seize
-from tallystick.services.books.compliance.cases.blocked_amount_queries import BlockedAmount
+from tallystick.services.books.compliance.cases.blocked_amount_queries import (
+    BlockedAmount,
+    list_blocked_amounts,
+)
 from tallystick.services.books.compliance.cases.queries import require_case
 from tallystick.services.books.compliance.cases.store import (
     CaseKey,
@@ -139,6 +142,33 @@ def get_planned_seizure(
             failure = f"The ledger rejected a signature. {payment.reason.sentence}"
     is_endorsed = any(endorsement.status is Status.SETTLED for endorsement in endorsements)
     return PlannedSeizure(seize, digest, is_endorsed, failure)
+
+
+def find_cases_to_sign(
+    snapshot: ReadSnapshot, officer: Officer, accounts: set[bytes], now_ms: int
+) -> set[int]:
+    """Return the cases with a seizure whose next signature is due from one of these accounts."""
+    events = CASE_EVENTS.c
+    query = select(events.case_number, events.value).where(
+        events.bank == officer.bank,
+        events.kind == EventKind.SEIZURE.value,
+        events.time_ms > now_ms - snapshot.genesis.parameters.max_validity_ms // 2,
+    )
+    unsent = set()
+    for number, value in snapshot.connection.execute(query).all() if accounts else ():
+        sender = bytes.fromhex(_decode_plan(value).sender)
+        if not _find_sent_transactions(snapshot, officer, sender, sha256(value.encode()).digest()):
+            unsent.add(number)
+    return {
+        number
+        for blocked in (list_blocked_amounts(snapshot, officer.viewer) if unsent else ())
+        for number in unsent
+        if blocked.step == "seize"
+        and (plan := get_planned_seizure(snapshot, officer, number, blocked, now_ms))
+        and not plan.failure
+        and (plan.transaction.account if plan.is_endorsed else plan.transaction.cosigner)
+        in accounts
+    }
 
 
 def _load_latest_plan(snapshot: ReadSnapshot, key: CaseKey, blocked: BlockedAmount) -> Seize | None:

@@ -106,6 +106,8 @@ class StoredApproval(Struct, frozen=True):
     """A gateway payment's final `ApprovalState`. The gateway sets it once the ledger has used up
     the payment's id.
     """
+    request: str = ""
+    """The text of the payment request that the transaction commits to."""
 
     @property
     def transaction(self) -> Transaction:

@@ -52,7 +52,7 @@ from tallystick.services.books.queries.name_lookup import (
 from tallystick.services.personal_data.authors import pseudonymize_subject
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.wallet.core import approvals
-from tallystick.wallet.core.approval_terms import Approvable
+from tallystick.wallet.core.approval_terms import Approvable, read_paid_request
 from tallystick.wallet.core.payee_credential import PayeeCredential
 from tallystick.wallet.core.signed_transaction import build_reference
 from tallystick.wallet.core.tx_builder import Terms, has_same_intent
@@ -130,7 +130,12 @@ class ApprovalActions:
         return await self.books.run_query(get_approval, self.viewer, id_text, self.now_ms)
 
     async def prepare(
-        self, transaction: Transaction, key: bytes, signature: bytes, payee_credential: str
+        self,
+        transaction: Transaction,
+        key: bytes,
+        signature: bytes,
+        payee_credential: str,
+        request: str = "",
     ) -> ApprovalView:
         """List a transaction for approval, with the preparer's signature.
 
@@ -138,7 +143,10 @@ class ApprovalActions:
         """
         bank, account_keys = await self.check_account(transaction.account)
         draft = self.build_draft(transaction, bank, account_keys)
-        draft = structs.replace(draft, payee_credential=_normalize_credential(payee_credential))
+        if (paid_request := read_paid_request(transaction, request)) is None and request:
+            raise bad_field_error("The transaction does not pay this payment request.")
+        credential = _normalize_credential(payee_credential)
+        draft = structs.replace(draft, payee_credential=credential, request=str(paid_request or ""))
         (step,) = await self.build_signing_steps(StepAction.PREPARED, [draft], key, [signature])
         await self.check_limits(transaction)
         approval = await self.books.database.write_durably(self._store_new_approval, draft, step)

@@ -65,11 +65,11 @@ async def render_approval_if_required(
     request_until_ms = None if request is None else request.until_ms
     until_ms = approval_deadline_ms(draft, terms, page_request.now_ms, request_until_ms)
     draft = structs.replace(draft, valid_until_ms=until_ms)
+    description = await page_request.run_query(describe_for_viewer, draft, page_request.pages.zone)
     return page_request.render_page(
         "approval_prepare.html",
-        description=await page_request.run_query(
-            describe_for_viewer, draft, page_request.pages.zone
-        ),
+        description=description.with_request(request).with_reference(reference),
+        request_text=str(request or ""),
         required=signatures_required,
         reference=reference,
         payee_credential="" if request is None else str(request.badge),

@@ -86,6 +86,8 @@ class Approval(Model):
     file_name: str | None = None
     """The payment's source file, if any. A file's payments can only be approved as a batch."""
     line: int | None = None
+    payment_request: str | None = None
+    """The text of the payment request that the transaction commits to."""
 
 
 class PageOfApprovals(Model):
@@ -103,6 +105,8 @@ class NewApproval(Model):
     """The encoded transaction in hex, with the preparer's signature only."""
     payee_credential: str = ""
     """The payee credential of the payment request that the transaction pays, if any."""
+    payment_request: str = ""
+    """The text of that request, whose reference the approver then sees."""
 
 
 class ApprovalSignature(Model):
@@ -183,7 +187,9 @@ async def prepare_approval(request: web.Request) -> Approval:
     transaction = decode_prepared_transaction(body.transaction)
     (witness,) = transaction.witnesses
     actions = build_actions(request)
-    view = await actions.prepare(transaction, witness.key, witness.signature, body.payee_credential)
+    view = await actions.prepare(
+        transaction, witness.key, witness.signature, body.payee_credential, body.payment_request
+    )
     return serialize_approval(view)
 
 
@@ -269,4 +275,5 @@ def serialize_approval(view: ApprovalView) -> Approval:
         batch_size=view.batch_size,
         file_name=None if line is None else line.file_name,
         line=None if line is None else line.number,
+        payment_request=approval.request or None,
     )

@@ -1,7 +1,10 @@
 """One person prepares a transaction, and it takes effect only after another one signs it."""
 
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from html import unescape
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,7 +18,9 @@ from tallystick.network.wire.transactions import ReplaceSeed, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.payments.approvals import actions, queries
+from tallystick.wallet.core.account_limits import AssetLimit, Bound, RuleUsage
 from tallystick.wallet.core.tx_builder import build_envelope
+from tallystick.wallet.reads.limit_check import LimitCheck
 from tests.books.approvers import (
     ANNA,
     BEN,
@@ -276,7 +281,11 @@ def test_request_is_approved_and_submitted_with_its_credential(bank: ApprovingBa
         SimpleNamespace(fake_ledger=bank.ledger, bob=bank.payee), 250_000
     )
     path = prepare_in_form(bank, "/pay/request/sign", request=str(request), amount="")
-    assert request.commitment.hex() in bank.sign_in(BEN).open(path).text
+    text = bank.sign_in(BEN).open(path).text
+    assert f"Reference {request.reference}" in text
+    assert request.commitment.hex() not in text
+    other = {"transaction": bank.sign(build_transfer(bank), ANNA).hex()}
+    assert bank.post("/v1/approvals", ANNA, **other, payment_request=str(request)).status == 400
     approve_in_form(bank, path)
     assert (bank.paid_minor(), bank.nodes.credential) == (250_000, str(request.badge))
 
@@ -318,3 +327,74 @@ def test_unrepresentable_time_does_not_break_the_list(bank: ApprovingBank) -> No
     id_, ben = prepare(bank, transfer).document["id"], bank.sign_in(BEN)
     assert "Pay 2,500.00 USD" in ben.open("/approvals").text
     assert "Settle by In the year 9999 or later" in ben.open(f"/approvals/{id_}").text
+
+
+def test_approval_waits_on_the_first_page_of_those_who_have_not_signed(bank):
+    path = prepare_in_form(bank, id="Invoice 7")
+    anna, ben = bank.sign_in(ANNA), bank.sign_in(BEN)
+    assert "Pay 2,500.00 USD to Birch & Sons <Bank> Invoice 7" in ben.open("/").text
+    assert ben.open("/").links("/approvals/") == [path]
+    assert "1 waiting for you" in ben.open("/accounts").text
+    others = bank.pages.token("read:own", ALDER), bank.pages.token("read:own submit", BIRCH)
+    for user in (anna, *(PageClient(bank.pages).sign_in(token) for token in others)):
+        assert user.open("/").links("/approvals/") == []
+    approve_in_form(bank, path)
+    assert "Nothing needs your decision" in bank.sign_in(CLARA).open("/").text
+
+
+def test_form_accepts_a_banks_name_and_keeps_its_values_after_back(bank):
+    anna = bank.sign_in(ANNA)
+    fields = {
+        "payee": "birch & sons <bank>",
+        "amount": "2,500.00",
+        "id": "Invoice 7",
+        "occasion": "ab",
+    }
+    page = anna.send("/pay", payer=bank.root.account.hex(), asset="USD", **fields)
+    assert (
+        decode(bytes.fromhex(sign_form(page, ANNA)["transaction"])).creditor == bank.payee.account
+    )
+
+    def read_inputs(html):
+        inputs = re.findall(r'<input [^>]*name="(\w+)"[^>]* value="([^"]*)"', html)
+        return {name: unescape(value) for name, value in inputs}
+
+    form = anna.post("/pay", read_inputs(page.html.partition('id="back"')[2]) | {"edit": ""})
+    assert "Review payment" in form.text
+    assert fields.items() <= read_inputs(form.html).items()
+
+
+def test_limit_refuses_a_new_payment_but_never_a_repeated_one(bank):
+    listed = prepare(bank).document["id"]
+    bank.nodes.limit_check = build_limit_check(bank.terms)
+    refusal = prepare(bank, build_transfer(bank, number=8))
+    assert (refusal.status, refusal.document["code"]) == (400, "CAP_PER_PAYMENT")
+    assert prepare(bank).document["id"] == listed
+    accounts = {"payer": bank.root.account.hex(), "payee": bank.payee.account.hex()}
+    page = bank.sign_in(ANNA).send("/pay", **accounts, amount="100.01", asset="USD")
+    assert "100.01 USD exceeds the network's limit of 100 per payment" in page.text
+    assert (page.status, 'value="100.01"' in page.html) == (400, True)
+
+
+def build_limit_check(terms, *rules):
+    """Allow 100 USD per payment and 150 more today, and a review of up to 120."""
+    limit = AssetLimit("USD", 0, Bound.BALANCE, 0, 100, 200, 50, 120, None)
+    return LimitCheck(SimpleNamespace(assets={"USD": limit}, rules=rules), terms)
+
+
+def test_limit_check_adds_up_a_file_and_ignores_hidden_rows(bank):
+    def find_failure(amounts, *rules):
+        transfers = [build_transfer(bank, amount) for amount in amounts]
+        failure = build_limit_check(bank.terms, *rules).find_first_refusal(transfers)
+        return failure and (failure[0], failure[1].reason.code)
+
+    assert find_failure([100_00, 50_00]) is None
+    assert find_failure([100_00, 50_01]) == (1, "ROLLING_TOTAL")
+    row = RuleUsage("USD", "bank", "sent_amount", "USD", "day", False, 9, "reject", True, 7, 2, 0)
+    assert find_failure([1_00, 1_00, 1], row) == (2, "LIMIT_EXCEEDED")
+    assert find_failure([1, 1, 1], replace(row, measure="sent_count")) == (2, "LIMIT_EXCEEDED")
+    assert find_failure([2_00, 2_00], replace(row, period="payment")) is None
+    assert find_failure([3_00], replace(row, visible=False)) is None
+    check = build_limit_check(bank.terms)
+    assert check.find_refusal("USD", 120_00, may_hold=True) is None
+    assert check.find_refusal("USD", 120_01, may_hold=True).reason.code == "CAP_PER_PAYMENT"

@@ -49,6 +49,14 @@ def test_queue_page_shows_day_position_and_funds_needed(treasurer):
     assert "Unknown asset" in treasurer.open("/queue?asset=XYZ").text
 
 
+def test_queued_payment_expires_at_the_close_of_its_day(nodes, treasurer):
+    queued = treasurer.open(
+        f"/queue/{nodes.scenario.digest(nodes.scenario.payments['first']).hex()}"
+    )
+    assert "Latest time 7 Jan 2026, 18:00:00" in queued.text, queued.text
+    assert "Expires 7 Jan 2026, 18:00:00" in treasurer.open(queued.links("/payments/")[0]).text
+
+
 def test_queue_is_visible_to_supervisor_but_not_other_banks(pages, nodes):
     supervisor = PageClient(pages).sign_in(pages.supervisor)
     page = supervisor.open("/")
@@ -131,3 +139,4 @@ def test_queue_actions_are_signed_in_browser_and_settle(pages, nodes, treasurer)
         )
     outcome = treasurer.open(treasurer.open(path).headers["location"])
     assert "REVOKED" in outcome.text
+    assert (outcome.text.count("Cancelled"), outcome.text.count("Rejected")) == (2, 0)

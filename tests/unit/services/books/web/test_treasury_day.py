@@ -104,6 +104,7 @@ def test_form_queues_payment_and_offers_queueing_for_later_ones(treasurer):
     assert treasurer.sign(treasurer.review("1250.75", id="INV-7")) is Status.REJECTED
     rejection = treasurer.open_last_payment()
     assert "A more urgent payment is queued" in rejection.text
+    assert "Rejected A more urgent payment is queued" in rejection.text.partition("Timeline")[2]
     assert treasurer.sign(treasurer.accept_queue_offer(rejection)) is Status.QUEUED
     assert treasurer.ledger.get_queue(ALDER)[1].amount_minor == 1250_75
     repeated = treasurer.accept_queue_offer(rejection)

@@ -1,0 +1,155 @@
+"""Finds the approvals, held payments and cases that wait for the signed-in person.
+
+Every page counts them in its navigation, and the home page lists them. Ownership only directs
+attention: each item stays on its own page for everyone who may see it.
+"""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from sqlalchemy import exists, func, or_, select
+
+from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.pending_payments import find_pending_hits
+from tallystick.services.books.compliance.cases.queries import build_case_summaries, find_pseudonyms
+from tallystick.services.books.compliance.cases.seizures import find_cases_to_sign
+from tallystick.services.books.compliance.holds.queries import load_legs_at
+from tallystick.services.books.compliance.screening.signed_log import list_proposals
+from tallystick.services.books.compliance.screening.tables import HITS, STOPPED
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.case_tables import CASES
+from tallystick.services.books.database.visibility import ComplianceDetail, get_user_name
+from tallystick.services.books.payments.approval_pages import describe_approvals
+from tallystick.services.books.payments.approvals.queries import (
+    ApprovalState,
+    ApprovalView,
+    list_approvals,
+)
+from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.books.queries.index_ranges import bank_condition
+from tallystick.services.books.queries.name_lookup import lookup_account_number
+from tallystick.services.books.queries.payee_names import find_own_accounts, with_payee_names
+from tallystick.services.books.queries.reserved_funds import review_case_condition
+from tallystick.services.books.web.request_context import PageRequest
+
+LISTED_MAX: Final = 5
+"""Number of items of each kind on the home page, most urgent first."""
+APPROVAL_PAGES_MAX: Final = 4
+"""Each approval must be decrypted to learn its signers, so only the newest 100 are counted."""
+
+
+class Work(NamedTuple):
+    """What waits under one tab of the navigation."""
+
+    total: int
+    rows: Sequence[object]
+    is_partial: bool = False
+    changes: Sequence[str] = ()
+    """The changes of screening that the user has not signed. `total` includes them."""
+
+
+def load_work(snapshot: ReadSnapshot, page_request: PageRequest) -> dict[str, Work]:
+    """Return the user's work by the path of its tab. Only the home page gets the rows."""
+    viewer, identity = page_request.viewer, page_request.identity
+    bank = viewer.staff_bank
+    if snapshot.vault is None or not (bank is not None or viewer.is_customer):
+        return {}
+    finder = _WorkFinder(with_payee_names(snapshot), page_request)
+    work = {}
+    # `bank setup` gives each person one role, and a reviewer no key of the settlement account.
+    if identity.token and not (identity.compliance and finder.accounts):
+        work["/approvals"] = finder.find_approvals()
+    if (
+        identity.token
+        and bank is not None
+        and (
+            identity.compliance or finder.accounts or bank not in get_settlement_accounts(snapshot)
+        )
+    ):
+        work["/compliance"] = finder.find_holds(bank)
+    if viewer.can_see_compliance(ComplianceDetail.CASES, compliance=identity.compliance):
+        work["/cases"] = finder.add_screening_changes(finder.find_cases())
+    return {path: own for path, own in work.items() if own.total}
+
+
+class _WorkFinder:
+    def __init__(self, snapshot: ReadSnapshot, page_request: PageRequest) -> None:
+        self._snapshot, self._request, self._viewer = snapshot, page_request, page_request.viewer
+        self._limit = LISTED_MAX if page_request.request.path == "/" else 0
+        self._pseudonyms = find_pseudonyms(snapshot.vault, get_user_name(self._viewer))
+        self.accounts = find_own_accounts(snapshot, self._viewer)
+
+    def find_approvals(self) -> Work:
+        """Find those that the user has not signed. A batch counts once."""
+        snapshot, viewer, cursor = self._snapshot, self._viewer, None
+        views: list[ApprovalView] = []
+        for _ in range(APPROVAL_PAGES_MAX):
+            page = list_approvals(snapshot, viewer, True, cursor, self._request.now_ms, True)
+            views += (
+                view
+                for view in page.approvals
+                if view.state is ApprovalState.WAITING
+                and all(step.author not in self._pseudonyms for step in view.stored.signing_steps)
+            )
+            if (cursor := page.next) is None:
+                break
+        views.sort(key=lambda view: view.stored.transaction.valid_until_ms)
+        rows = describe_approvals(snapshot, viewer, views[: self._limit], self._request.pages.zone)
+        return Work(len(views), rows, cursor is not None)
+
+    def find_holds(self, bank: int) -> Work:
+        """Find those that the user has not released. One with a hit is decided in its case."""
+        snapshot = self._snapshot
+        waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
+        numbers = [lookup_account_number(snapshot, account) for account in self.accounts]
+        query = select(waits.position, waits.digest, waits.until_ms).where(
+            waits.ended.is_(None),
+            review_case_condition(snapshot),
+            bank_condition(snapshot, waits.payer, bank),
+            ~exists().where(payments.position == waits.decision, payments.payer.in_(numbers)),
+        )
+        holds = snapshot.connection.execute(query.order_by(waits.until_ms)).all()
+        hits = find_pending_hits(snapshot, bank) if holds else {}
+        holds = [hold for hold in holds if {*hits.get(hold.digest, {}).values()} <= {"cleared"}]
+        listed = holds[: self._limit]
+        legs = load_legs_at(snapshot, self._viewer, {hold.position for hold in listed})
+        return Work(
+            len(holds), [(hold, legs[hold.position]) for hold in listed if hold.position in legs]
+        )
+
+    def find_cases(self) -> Work:
+        """Find the user's own and unassigned cases, and any that need them as the second person."""
+        snapshot, officer, cases = self._snapshot, self._request.require_officer(), CASES.c
+        numbers = find_cases_to_sign(snapshot, officer, self.accounts, self._request.now_ms)
+        is_open = cases.closed_ms.is_(None)
+        for table, column in ((HITS, "person"), (STOPPED, "digest")):
+            half_approved = select(cases.number).where(
+                cases.bank == officer.bank,
+                is_open,
+                ALERTS.c.bank == cases.bank,
+                ALERTS.c.case_number == cases.number,
+                table.c.bank == cases.bank,
+                table.c[column] == ALERTS.c[column],
+                table.c.first_approver.is_not(None),
+                table.c.first_approver.not_in(self._pseudonyms),
+            )
+            numbers.update(snapshot.connection.scalars(half_approved))
+        is_second = cases.number.in_(numbers)
+        is_own = is_open & or_(cases.owner.is_(None), cases.owner.in_(self._pseudonyms))
+        query = select(CASES).where(
+            cases.bank == officer.bank, is_own | is_second if numbers else is_own
+        )
+        total = snapshot.connection.scalar(query.with_only_columns(func.count(cases.number))) or 0
+        if not (total and self._limit):
+            return Work(total, ())
+        query = query.order_by(is_second.desc(), cases.deadline_ms, cases.number).limit(self._limit)
+        summaries = build_case_summaries(
+            snapshot, officer, snapshot.connection.execute(query).all()
+        )
+        return Work(total, [(summary, summary.number in numbers) for summary in summaries])
+
+    def add_screening_changes(self, work: Work) -> Work:
+        officer = self._request.require_officer()
+        proposals = list_proposals(self._snapshot.connection, officer.bank)
+        changes = [item.statement for item in proposals if officer.name not in item.signed_by]
+        return work._replace(total=work.total + len(changes), changes=changes)

@@ -1,0 +1,59 @@
+"""Holds and cases appear on the first page of those who can decide them, who sign as themselves."""
+
+import pytest
+
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tests.books.gateway_bank import open_gateway_bank
+from tests.books.ledgers import ALDER
+from tests.books.page_client import PageClient
+
+
+@pytest.fixture
+def gateway(tmp_path, url):
+    with open_gateway_bank(tmp_path, url) as gateway:
+        gateway.bank.name(gateway.bank.reviewer, "Carla Diaz")
+        yield gateway
+
+
+def sign_in(gateway, name, scopes="compliance"):
+    token = gateway.harness.token(f"read:own submit {scopes}", ALDER, sub=name)
+    return PageClient(gateway.harness).sign_in(token)
+
+
+def test_hold_waits_for_reviewers_until_a_hit_makes_it_a_case(gateway):
+    bank, payer = gateway.bank, gateway.bank.customer()
+    held = gateway.ledger.make_holdable_payment(payer, gateway.birch, 7_00)
+    gateway.seal(bank.scenario.make_restriction(bank.reviewer, payer, RestrictionFlag.REVIEW), held)
+    bank.name(payer, "Tavrik Olmusen")
+    path = f"/waiting/{bank.scenario.digest(held).hex()}"
+    carla, omar = sign_in(gateway, "carla.diaz@alder.example"), sign_in(gateway, "Omar")
+    approver = sign_in(gateway, "Ben", scopes="")
+    assert path in carla.open("/").links("/waiting/")
+    assert f'"{bank.reviewer.account.hex()}" selected' in carla.open(path).html
+    confirmation = carla.send(path, account=bank.reviewer.account.hex(), verdict="let-go").text
+    assert "From Tavrik Olmusen" in confirmation
+    assert "Sign as Carla Diaz" in confirmation
+
+    bank.publish("OLMUSEN, Tavrik")
+    case = bank.find_hit("Tavrik Olmusen")[0]
+    assert path not in carla.open("/").links("/waiting/")
+    assert case in omar.open("/").links("/cases/")
+    carla.send(case, action="assign", me="yes")
+    assert case in carla.open("/").links("/cases/")
+    assert case not in omar.open("/").links("/cases/")
+    assert "Nothing needs your decision" in approver.open("/").text
+
+
+def test_frozen_customer_is_not_taken_for_the_account_for_blocked_funds(gateway):
+    bank = gateway.bank
+    blocked, funded, named = (gateway.ledger.open(ALDER, tier=3) for _ in range(3))
+    gateway.fund(funded, 1_00)
+    bank.name(named, "Greta Holm")
+    user = sign_in(gateway, "Omar")
+    for holder in (blocked, funded, named):
+        gateway.seal(bank.scenario.make_restriction(bank.root, holder, RestrictionFlag.NO_DEBITS))
+        gateway.fund(holder, 1_00)
+        label = "Blocked funds" if holder is blocked else "Customer account"
+        assert (
+            f"{label} {holder.account.hex()}" in user.open(f"/accounts/{holder.account.hex()}").text
+        )
