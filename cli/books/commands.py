@@ -47,9 +47,9 @@ _ERASURE_LOGS_LOST = (
 )
 _SCREENING_RESTORED = (
     "Warning: no payment is attested as clear until you import every sanctions list again. First"
-    " add the payees that are newer than the backup, because a missing name cannot be screened."
-    " Decide the later hits again, and check the blocked amounts with"
-    " `tallystick fraud screening payments`."
+    " repeat the freezes of hub customers, and add the payees, that are newer than the backup."
+    " Every cleared hit is open again, and its payments wait for your officers. Check the blocked"
+    " amounts with `tallystick fraud screening payments`."
 )
 _GAP_RISK = (
     "Warning: the books cannot tell which ids were used in a gap. Once you accept it, a payment that"

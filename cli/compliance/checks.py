@@ -10,6 +10,7 @@ from typing import Final
 import aiohttp
 import msgspec
 from msgspec import Struct
+from sqlalchemy import func, select
 
 from tallystick.cli.doctor.findings import (
     Finding,
@@ -21,8 +22,14 @@ from tallystick.cli.fraud.support import format_config_option, read_opened_accou
 from tallystick.common.address import HostPort, to_local_host
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.services.books.compliance.cases.pending_payments import find_pending_hits
+from tallystick.services.books.compliance.restores.reopening import read_restored_ms
 from tallystick.services.books.compliance.screening.hits import requires_dual_approval_to_clear
+from tallystick.services.books.compliance.screening.lists import count_lost_freezes
+from tallystick.services.books.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.books.compliance.screening.tables import STOPPED
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.queries.active_limits import get_protocol_level
 from tallystick.services.books.queries.name_lookup import lookup_account_bank
 from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
@@ -72,6 +79,7 @@ async def check_bank(path: Path, bank_text: str) -> list[Finding]:
             *await books.run_query(lambda snapshot: list(checks.check_ledger(snapshot))),
             await checks.check_connection(),
             *checks.check_sanctions_lists(await books.database.read(read_bank_status, bank)),
+            *await books.run_query(lambda snapshot: list(checks.check_waiting(snapshot))),
             checks.check_customer_names(await count_unnamed_customers(books, config, path, bank)),
             checks.check_hit_dual_approval(
                 await books.database.read(requires_dual_approval_to_clear, bank)
@@ -187,6 +195,25 @@ class _BankChecks:
         if open_count := status.hits["open"]:
             message = f"Hits that await a decision: {open_count:,}."
             yield warning_finding("hits", message, "tallystick hits list --token-file FILE")
+
+    def check_waiting(self, snapshot: ReadSnapshot) -> Iterator[Finding]:
+        """Report the payments that wait for officers, and what a restore has left to them."""
+        connection, bank, remedy = snapshot.connection, self._bank, "tallystick hits list"
+        if lost_count := count_lost_freezes(connection, bank):
+            message = f"Freezes that a restore has lost: {lost_count:,}. No payment is clear."
+            advice = "Freeze these customers again, clear the hits, and then import the lists."
+            yield error_finding("freezes", message, advice)
+        pending_hits = find_pending_hits(snapshot, bank).values()
+        outgoing = sum("open" in states.values() for states in pending_hits)
+        held = load_stopped_payments(connection, STOPPED.c.bank == bank, STOPPED.c.state == "held")
+        if outgoing or held:
+            message = f"Payments that hits hold: {outgoing:,} outgoing, {len(held):,} incoming."
+            yield warning_finding("payments", message, remedy)
+        until_ms = read_restored_ms(connection) + self._genesis.parameters.max_validity_ms
+        is_open = APPROVALS.c.bank == bank, APPROVALS.c.open_until_ms.between(unix_ms(), until_ms)
+        if count := connection.scalar(select(func.count()).where(*is_open)):
+            message = f"Open approvals whose decline a restore may have lost: {count:,}."
+            yield warning_finding("approvals", message, "Review them on the Approvals page.")
 
     def check_customer_names(self, unnamed_count: int) -> Finding:
         remedy = f"tallystick payees import FILE --as {self._name}"

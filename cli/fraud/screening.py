@@ -303,6 +303,24 @@ def set_(
     print_result(as_json, {"dual_clearing": dual_clearing}, f"{officers} must clear each hit.")
 
 
+@screening_app.command("reopen")
+def reopen(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
+    """Reopen all cleared hits after you have restored the database with other tools.
+
+    No payment of any bank in this database is clear until its lists are imported again.
+    """
+    from tallystick.services.books.compliance.restores.reopening import reopen_decisions
+    from tallystick.services.fraud.screening.composition import open_screener
+
+    async def store_restore(books: Books, _: int, settings: FraudConfig) -> None:
+        async with open_screener(settings, books) as screener:
+            await books.database.write_durably(reopen_decisions, screener.vault, unix_ms())
+
+    _run_for_bank(config, bank, store_restore)
+    message = "Cleared hits are open again. `tallystick compliance check` lists what is waiting."
+    print_result(as_json, {"reopened": True}, message)
+
+
 @screening_app.command("payments")
 def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
     """List the funds blocked by sanctions hits, with the commands to release or seize them."""

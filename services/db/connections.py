@@ -367,6 +367,10 @@ class PostgresDatabase:
         self._committing: set[Any] = set()
         """The asyncpg connections that await the result of a commit."""
         self._changes = get_session_monitor(primary).changes
+        self.check_continuity: Callable[[Connection], None] | None = None
+        """A write that detects lost commits. It precedes the first use of each connection to the
+        primary, which may be another server by then, and follows each change of `Topic.RECORDS`.
+        """
 
     def watch(self, *topics: changes.Topic) -> changes.Watch:
         return changes.Watch(self._changes, topics, may_lag=len(self._read_engines) > 1)
@@ -445,14 +449,30 @@ class PostgresDatabase:
             self._committing.add(driver := connection.connection.driver_connection)
             return result
 
+        def publish(connection: Connection, topics: set[changes.Topic]) -> None:
+            changes.notify(connection, topics)
+            if self.check_continuity and changes.Topic.RECORDS in topics:
+                changes.commit_and_publish(connection, self.check_continuity, changes.notify)
+
         def run() -> T:
             with engine.sync_engine.connect() as connection:
                 try:
-                    return changes.commit_and_publish(connection, run_until_commit, changes.notify)
+                    self._check_new_connection(engine, connection)
+                    return changes.commit_and_publish(connection, run_until_commit, publish)
                 finally:
                     self._committing.discard(driver)
 
         return await run_detached(greenlet_spawn(run), may_cancel=lambda: driver is None)
+
+    def _check_new_connection(self, engine: AsyncEngine, connection: Connection) -> None:
+        if self.check_continuity is None or "is_checked" in connection.info:
+            return
+        if engine is self._write_engine:
+            changes.commit_and_publish(connection, self.check_continuity, changes.notify)
+        elif engine is self._read_engines[-1]:
+            with self._write_engine.sync_engine.connect() as writer:
+                changes.commit_and_publish(writer, self.check_continuity, changes.notify)
+        connection.info["is_checked"] = True
 
 
 def _create_postgres_engine(

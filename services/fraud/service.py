@@ -27,6 +27,7 @@ from tallystick.server.process.supervisor import (
     run_service,
     tune_garbage_collector,
 )
+from tallystick.services.books.compliance.restores.witness import RestoreWitness
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.migration_runner import (
@@ -208,6 +209,9 @@ async def _plan_instance_jobs(
     jobs: list[Job] = [partial(run_when_active, lease, database, stream, active_jobs)]
     if screener is None:
         return jobs
+    path = config.state.with_suffix(".witness")
+    witness = RestoreWitness(database, screener.vault, path, checks_server=True)
+    await witness.start()
     await screener.reload_lists()
     stream.progress.screening = screener.status
     background = BackgroundScreening(screener)
@@ -224,7 +228,7 @@ async def _plan_instance_jobs(
         active_jobs.append(
             lambda: LateResults(screener, handler, stream.monitor, account, submit).run()
         )
-    return [*jobs, background.follow_lists]
+    return [*jobs, background.follow_lists, witness.run]
 
 
 async def _serve(

@@ -136,6 +136,12 @@ class IsoConfig:
     """
     group_entries_until: date | None = None
     """The last day on which entries are grouped. Set it to turn grouping off again."""
+    message_grace_s: int = 5
+    """Seconds after which another bank's credit that has a UETR but no message opens a case. With
+    `hold_back_hits`, its amount is then blocked.
+    """
+    banks_without_messages: tuple[str, ...] = ()
+    """The names of the banks whose credits need no message. Their debtors are not screened."""
 
     @property
     def limits(self) -> LimitTable:
@@ -183,6 +189,8 @@ def _find_config_errors(config: IsoConfig) -> list[str]:
     ]
     if config.queue_for_s * 1_000 > WAIT_MS_MAX:
         errors.append(f"queue_for_s must be at most {WAIT_MS_MAX // 1_000} (7 days)")
+    if config.message_grace_s < 0:
+        errors.append("message_grace_s must not be negative")
     if config.hold_for_s < 0:
         errors.append("hold_for_s must not be negative")
     if config.hold_for_s and not config.may_wait:

@@ -19,6 +19,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
 from tallystick.server.http.https_server import ApiServer
+from tallystick.services.books.compliance.restores.witness import RestoreWitness
 from tallystick.services.books.config import BooksConfig, database_url
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.db.connections import Database, SqliteDatabase, open_database
@@ -63,17 +64,20 @@ class RunningGateway:
     monitor: Monitor
     rules: NetworkRules
     pending: PendingWatch
-    lost_messages: LostMessages | None
+    lost_messages: LostMessages
     indexer: MessageIndexer
     returns: OrderedReturns
     outbox: Outbox
     lease: Lease | None
     backlog: PeerBacklog
+    witness: RestoreWitness
 
     async def run(self) -> None:
         """Run until cancelled or a task fails, and then drain."""
         components = self.worker, self.inbox, self.monitor, self.rules, self.pending, self.outbox
-        work = asyncio.create_task(_run_together(component.run() for component in components))
+        work = asyncio.create_task(
+            _run_together(component.run() for component in (*components, self.witness))
+        )
         jobs = asyncio.create_task(
             self._run_jobs() if self.lease is None else self.lease.run_while_held(self._run_jobs)
         )

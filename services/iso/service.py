@@ -31,6 +31,7 @@ from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Supervisor, run_service, tune_garbage_collector
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.app.credentials import load_credentials
+from tallystick.services.books.compliance.restores.witness import RestoreWitness
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
@@ -42,8 +43,13 @@ from tallystick.services.db.connections import Database, SqliteDatabase, write_w
 from tallystick.services.db.leases import Lease
 from tallystick.services.iso.api import ERROR_STYLE, GatewayApiDependencies, make_iso_app
 from tallystick.services.iso.config import IsoConfig
-from tallystick.services.iso.delivery.composition import GatewayFiles, open_interbank
+from tallystick.services.iso.delivery.composition import (
+    GatewayFiles,
+    InterbankComponents,
+    open_interbank,
+)
 from tallystick.services.iso.delivery.handovers import TimeLimitedSender
+from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.identity import open_configured_signer
@@ -176,6 +182,7 @@ async def _assemble_gateway(
     database = books.database
     outbox = Outbox(database, unix_ms, config.folder if config.deliver_to == "folder" else None)
     screening = await start_screening(database, vault, bank, config.hold_back_hits)
+    await (witness := RestoreWitness(database, vault, config.folder / ".witness")).start()
     interbank = None
     if config.hand_over:
         files = GatewayFiles(config.card, config.card_keys)
@@ -190,6 +197,7 @@ async def _assemble_gateway(
     responses = GatewayResponses(database, vault, writer, outbox, metrics, unix_ms, pain_002)
     sender = None if interbank is None else interbank.sender
     catch_up = partial(wait_for_ledger_height, books, wallet)
+    screening.gate.follow_restores(witness, catch_up)
     routing = DirectoryRouter(
         books, vault, bank, unix_ms, writer.agent, config.bank_codes, catch_up
     )
@@ -213,13 +221,25 @@ async def _assemble_gateway(
         Monitor(database, wallet, worker, intake, unix_ms),
         inquiries.ledger.rules,
         PendingWatch(books, wallet.account, worker.wake, unix_ms),
-        None if interbank is None else interbank.lost_messages,
+        await _start_message_search(config, reporter, vault, interbank),
         MessageIndexer(database, vault),
         OrderedReturns(reporter, vault, intake, worker.wake, unix_ms),
         outbox,
         Lease(database, "iso") if _is_shared(database) else None,
         PeerBacklog(books, vault, routing, metrics),
+        witness,
     )
+
+
+async def _start_message_search(
+    config: IsoConfig, reporter: Reporter, vault: Vault, interbank: InterbankComponents | None
+) -> LostMessages:
+    sender = None if interbank is None else interbank.requester
+    settings = config.message_grace_s, config.banks_without_messages
+    search = LostMessages(reporter.books, vault, sender, reporter.bank, *settings)
+    with suppress(OperationalError, Refused):  # its first pass tries again
+        await search.start()
+    return search
 
 
 def _is_shared(database: Database) -> bool:

@@ -17,6 +17,7 @@ from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assess
 from tallystick.services.books.compliance.screening.requests import add_requests
 from tallystick.services.books.database.time_zones import UTC
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
+from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
@@ -83,6 +84,7 @@ class ReceivingBank:
         self.outbox = Outbox(self.database, clock, self.folder if uses_folders else None)
         gate = self.screening.gate
         self.delivery = InboundDelivery(books, self.vault, self.outbox, WRITER, print, gate, clock)
+        self.search = LostMessages(books, self.vault, None, ALDER, 5, (), clock)
         stored = StoredMessages(self.vault, ALDER, self.account.account)
         self.reporter = Reporter(books, ALDER, WRITER, UTC, stored)
         intake = Intake(self.database, self.vault, clock, UTC)

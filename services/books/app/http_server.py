@@ -5,6 +5,7 @@ pages.
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -51,6 +52,7 @@ from tallystick.services.books.backup.key_reconciliation import (
 from tallystick.services.books.compliance.cases.filing import run_alert_filing_loop
 from tallystick.services.books.compliance.controls.node_limits import UsageReader
 from tallystick.services.books.compliance.controls.pages import USAGE
+from tallystick.services.books.compliance.restores.witness import RestoreWitness
 from tallystick.services.books.config import BooksConfig, load_network
 from tallystick.services.books.database.cache.factory import open_query_cache
 from tallystick.services.books.database.payment_messages import MessageSource
@@ -124,6 +126,8 @@ async def build_books_server(
     genesis = network.genesis
     vault = open_vault(config, config_path)
     await _prepare_storage(config, database, genesis, vault)
+    witness = RestoreWitness(database, vault, config_path.with_name(f".{config_path.stem}.witness"))
+    await witness.start()
 
     registry = CollectorRegistry()
     ProcessMetrics(registry)
@@ -159,7 +163,7 @@ async def build_books_server(
         webhooks=config.webhooks,
     )
     app = make_books_app(deps, middleware_parts, (*ROUTES, ETHEREUM))
-    app.cleanup_ctx.append(_run_alert_filing)
+    app.cleanup_ctx.append(partial(_run_compliance_jobs, witness))
     install_expiry_monitor(app, registry, lambda: iter_books_expiries(config))
 
     sign_in = TokenSignIn(credentials.tokens, build_viewer, unix_ms)
@@ -187,10 +191,14 @@ async def _prepare_storage(
     await database.purge_deleted_data()
 
 
-async def _run_alert_filing(app: web.Application) -> AsyncIterator[None]:
-    task = start_background_task(run_alert_filing_loop(app[BOOKS].books), "case filing")
+async def _run_compliance_jobs(
+    witness: RestoreWitness, app: web.Application
+) -> AsyncIterator[None]:
+    filing = start_background_task(run_alert_filing_loop(app[BOOKS].books), "case filing")
+    detection = start_background_task(witness.run(), "restore detection")
     yield
-    await cancel_and_wait(task)
+    await cancel_and_wait(filing)
+    await cancel_and_wait(detection)
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,8 +5,8 @@ confirmed since. The fraud service would then attest such payments as clear. All
 copied from the store that is being replaced, if it is still readable. So are the stopped payments,
 or one that has been delivered could still be returned.
 
-That store may be lost, or may itself be the result of an interrupted restore. So no list counts as
-current until it has been imported again.
+That store may be lost, or may itself be the result of an interrupted restore. So every restore
+also reopens the decisions that let money move (`compliance.restores.reopening`).
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,15 +14,16 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import Connection, Select, Table, delete, insert, inspect, select, update
 
+from tallystick.common.clock import unix_ms
 from tallystick.services.books.compliance.alerts.store import AlertSource
 from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.restores.reopening import reopen_decisions
 from tallystick.services.books.compliance.screening.hits import update_settings
 from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     activate_list,
     list_versions,
     load_list_content,
-    mark_lists_for_reimport,
 )
 from tallystick.services.books.compliance.screening.tables import (
     BLOCKED,
@@ -31,7 +32,6 @@ from tallystick.services.books.compliance.screening.tables import (
     SETTINGS,
     STOPPED,
 )
-from tallystick.services.db.changes import Topic, announce
 from tallystick.services.personal_data.vault import Vault
 
 _Rows = Sequence[Mapping[str, Any]]
@@ -111,7 +111,6 @@ def merge_screening_state(
         if latest_ms > changed_ms_by_list.get((version.bank, version.name), -1):
             activate_list(connection, version, content)
             list_count += 1
-    mark_lists_for_reimport(connection)
     confirmed_hits = (hit for hit in old_state.hits if hit["state"] == "confirmed")
     for hit in confirmed_hits:
         cleared_hit = update(HITS).filter_by(id=hit["id"], state="cleared")
@@ -126,7 +125,7 @@ def merge_screening_state(
         update_settings(connection, bank, dual_clearing=True)
     reopened_count = _reopen_later_hits(connection, vault, old_state)
     _replace_stopped_payments(connection, old_state.stopped)
-    announce(connection, Topic.RECORDS)
+    reopen_decisions(connection, vault, unix_ms())
     return PreservedScreening(
         list_count, hit_count, bool(list_versions(connection)), reopened_count
     )
@@ -153,10 +152,7 @@ def _reopen_later_hits(connection: Connection, vault: Vault, old_state: Screenin
 
 
 def _replace_stopped_payments(connection: Connection, rows: _Rows) -> None:
-    """Keep each stopped payment's later state, unless the restored store has none of its hits.
-
-    A return that is not on the ledger needs a new decision, because its hits may be open again.
-    """
+    """Keep each stopped payment's later state, unless the restored store has none of its hits."""
     digests = set(connection.scalars(select(BLOCKED.c.digest)))
     final_query = select(STOPPED.c.digest).where(STOPPED.c.state.in_(("released", "returned")))
     digests -= set(connection.scalars(final_query))
@@ -164,9 +160,6 @@ def _replace_stopped_payments(connection: Connection, rows: _Rows) -> None:
         if row["digest"] in digests:
             connection.execute(delete(STOPPED).filter_by(digest=row["digest"]))
             connection.execute(insert(STOPPED), dict(row))
-    connection.execute(update(STOPPED).values(due_ms=0, approved_action=None, first_approver=None))
-    is_returning = STOPPED.c.state.in_(("returning", "return_due", "return_sent"))
-    connection.execute(update(STOPPED).where(is_returning).values(state="held"))
 
 
 def _insert_missing_rows(

@@ -233,7 +233,7 @@ def _confirm_release(connection: Connection, payment: StoppedPayment, may_delive
     """
     if payment.state != "released":
         return False
-    if may_deliver and "confirmed" not in load_payment_hit_states(connection, payment).values():
+    if may_deliver and set(load_payment_hit_states(connection, payment).values()) <= {"cleared"}:
         return True
     update_payment(connection, payment, state="held", due_ms=0)
     return False

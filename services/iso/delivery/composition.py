@@ -25,7 +25,6 @@ from tallystick.services.iso.delivery.inbound_delivery import (
     SettledInboundPayment,
 )
 from tallystick.services.iso.delivery.local_identity import LocalGateway
-from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.receiver import EnvelopeReceiver
 from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
@@ -58,7 +57,8 @@ class InterbankComponents:
     sender: TimeLimitedSender
     receiver: EnvelopeReceiver
     delivery: InboundDelivery
-    lost_messages: LostMessages
+    requester: InterbankSender
+    """The same sender without a time limit, for requesting lost messages."""
 
 
 @asynccontextmanager
@@ -111,9 +111,8 @@ async def open_interbank(
             own_agent=writer.agent,
         )
         handovers = TimeLimitedSender(sender)
-        lost_messages = LostMessages(books, sender, local_gateway.card.bank)
         try:
-            yield InterbankComponents(handovers, receiver, delivery, lost_messages)
+            yield InterbankComponents(handovers, receiver, delivery, sender)
         finally:
             await handovers.close()
             await sender.close()

@@ -176,7 +176,7 @@ class InboundDelivery:
         Also delivers pending notices, and deletes messages whose payments can no longer settle.
         """
         try:
-            batch = await self._books.run_query(self._read_batch)
+            batch = await self._gate.read_current(partial(self._books.run_query, self._read_batch))
             delivered_count = await self._commit_batch(batch)
         except (OperationalError, Refused, OSError) as error:
             self._log_retries(str(error))
@@ -211,7 +211,7 @@ class InboundDelivery:
             elif payment.row.state is not State.DISPUTED:
                 mismatches.append(payment)
         disputed = [item.row.key for item in mismatches if item.row.key not in matched]
-        screened = self._gate.classify(connection, list(matched.values()))
+        screened = self._gate.classify(snapshot, list(matched.values()))
         deliverable: dict[Key, AnnouncedPayment | Notice] = {
             item.row.key: item.payment for item in screened.clear + screened.exempt
         }
@@ -275,7 +275,11 @@ class InboundDelivery:
         """
         database = self._books.database
         keys = [interbank_store.decode_key(entry.source) for entry in entries]
-        rows, messages, screened = await database.read(self._read_offer, keys)
+        read_offer = partial(self._books.run_query, self._read_offer, keys)
+        try:
+            rows, messages, screened = await self._gate.read_current(read_offer)
+        except Refused:  # the hub still gets its other entries
+            return {}
         delivered = {row.key for row in rows if row.state is State.ENDED}
         if undelivered := [row.key for row in rows if row.key not in delivered]:
             delivered |= await database.write_durably(
@@ -291,10 +295,10 @@ class InboundDelivery:
         return contents
 
     def _read_offer(
-        self, connection: Connection, keys: Sequence[Key]
+        self, snapshot: ReadSnapshot, keys: Sequence[Key]
     ) -> tuple[list[Row], dict[Key, AnnouncedPayment | Notice], ScreenedMessages]:
         """Return these rows, their readable messages, and the screening of the queued payments."""
-        rows = list(interbank_store.fetch_rows(connection, keys).values())
+        rows = list(interbank_store.fetch_rows(snapshot.connection, keys).values())
         decrypted = decrypt_intact(partial(interbank_store.decrypt_messages, self._vault), rows)
         payments = [
             InboundMessage(row, message)
@@ -302,7 +306,7 @@ class InboundDelivery:
             if row.state is State.QUEUED and isinstance(message, AnnouncedPayment)
         ]
         messages = {row.key: message for row, message in decrypted if message is not None}
-        return rows, messages, self._gate.classify(connection, payments)
+        return rows, messages, self._gate.classify(snapshot, payments)
 
     def _record_offer(
         self,

@@ -2,7 +2,8 @@
 
 A message is lost if the store is restored from a backup that was made before it arrived. The
 payer's gateway sends it again with its original salt (`InterbankSender.resend`), so it matches the
-commitment on the ledger and `inbound_delivery` delivers it as usual.
+commitment on the ledger and `inbound_delivery` delivers it as usual. A credit that still has no
+message after a grace period gets a case (`cases.unlisted_hits`).
 
 The position up to which payments have been checked is in the same store. A restore moves it back,
 and a message that is erased later is not requested again.
@@ -11,31 +12,47 @@ and a message that is erased later is not requested again.
 import asyncio
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from functools import lru_cache
-from typing import Final, NamedTuple
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
 
 import structlog
-from sqlalchemy import Connection, Executable, Table, bindparam, delete, func, insert, select
+from sqlalchemy import Connection, delete, func, insert, select
 
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
-from tallystick.network.proofs.receipts import Status
+from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
+from tallystick.services.books.compliance.cases.unlisted_hits import (
+    NO_MESSAGE,
+    Credit,
+    derive_hit_id,
+    hold_credit,
+)
+from tallystick.services.books.compliance.screening.hits import clear_hit, load_hits
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
 from tallystick.services.books.database.cursor import (
     decode_position,
     first_block_position,
-    last_block_position,
 )
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.access_log import lock_access_log_head
+from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.gaps import stop_before_gap
 from tallystick.services.db.changes import FALLBACK_S, Topic
 from tallystick.services.iso.delivery.sender import InterbankSender
+from tallystick.services.iso.screening.unapplied_credits import (
+    CreditLeg,
+    build_credits,
+    read_credit_legs,
+    select_without_message,
+)
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION, HUB_CARDS
 from tallystick.services.iso.store.tables import GATEWAY
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.vault import Vault
 
 POLL_INTERVAL_S: Final = 2.0
 """Interval between two searches for payments without a message."""
@@ -44,7 +61,7 @@ PAGE_MAX: Final = 2_000
 MISSING_MAX: Final = 100_000
 """The search pauses while this many messages are being requested."""
 RETRY_MS: Final = 30_000
-"""Delay before a message is requested again."""
+"""Longest delay before a message is requested again."""
 GIVE_UP_MS: Final = 7 * 24 * 3_600_000
 """How long a running gateway keeps requesting a message."""
 FIRST_SEARCH_MS: Final = 24 * 3_600_000
@@ -54,13 +71,19 @@ SAVE_INTERVAL_MS: Final = 60_000
 
 log = structlog.get_logger("iso")
 
+_REASON: Final = (
+    "No ISO 20022 message fits this credit, so its debtor was not screened. Ask the payer's bank."
+)
 
-class MissingMessage(NamedTuple):
-    """A settled payment whose message is being requested."""
 
-    position: int
+@dataclass(slots=True)
+class MissingMessage:
+    """What remains to be done for a credit without a message."""
+
     detected_ms: int
-    retry_ms: int = 0
+    needs_case: bool
+    retry_ms: int | None
+    """When to request the message, or None if it cannot be expected."""
 
 
 class LostMessages:
@@ -69,18 +92,30 @@ class LostMessages:
     def __init__(
         self,
         books: Books,
-        sender: InterbankSender,
+        vault: Vault,
+        sender: InterbankSender | None,
         bank: int,
+        grace_s: int,
+        exempt_names: Sequence[str] = (),
         clock_ms: Callable[[], int] = unix_ms,
     ) -> None:
-        self._books = books
-        self._sender = sender
-        self._bank = bank
-        self._clock_ms = clock_ms
+        self._books, self._vault, self._sender = books, vault, sender
+        self._bank, self._clock_ms = bank, clock_ms
+        self._grace_ms, self._exempt_names = grace_s * 1_000, exempt_names
         self._position: int | None = None
         """The ledger position up to which payments have been read."""
-        self._missing: dict[Key, MissingMessage] = {}
+        self._missing: dict[CreditLeg, MissingMessage] = {}
         self._saved_ms = 0
+
+    async def start(self) -> int:
+        """Store and return where the search begins, so that reports know what is unchecked."""
+        for name in self._exempt_names:
+            if await self._books.find_bank(name) is None:
+                log.warning("banks_without_messages names an unknown bank", name=name)
+        since_ms = self._clock_ms() - FIRST_SEARCH_MS
+        position = await self._books.run_query(_starting_position, since_ms)
+        await self._books.database.write(_save_position, position, await self._find_exempt_banks())
+        return position
 
     async def run(self) -> None:
         """Search and request until cancelled."""
@@ -94,87 +129,126 @@ class LostMessages:
             await changes.wait(0 if self._missing else FALLBACK_S, POLL_INTERVAL_S)
 
     async def recover(self) -> None:
-        """Check the newly settled payments, and request the messages that are missing."""
-        database = self._books.database
-        now_ms = self._clock_ms()
-        if self._position is None:
-            self._position = await self._books.run_query(
-                _starting_position, now_ms - FIRST_SEARCH_MS
-            )
-        position: int = self._position
-        has_more = True
-        while has_more and len(self._missing) < MISSING_MAX:
-            payments, position, has_more = await self._books.run_query(self._read_page, position)
-            stored = await database.read(interbank_store.existing_keys, list(payments))
-            for key in payments.keys() - stored:
-                self._missing[key] = MissingMessage(payments[key], now_ms)
-            self._position = position
+        """Check the newly settled payments, request the missing messages, and open cases."""
+        now_ms, exempt_banks = self._clock_ms(), await self._find_exempt_banks()
+        self._position = position = await self.start() if self._position is None else self._position
+        with suppress(Refused):  # a gap ahead must not delay the credits before it
+            has_more = True
+            while has_more and len(self._missing) < MISSING_MAX:
+                legs, position, has_more = await self._books.run_query(self._read_page, position)
+                for leg, can_request in legs.items():
+                    needs_case = leg.payer_bank not in exempt_banks
+                    self._missing[leg] = MissingMessage(
+                        now_ms, needs_case, 0 if can_request else None
+                    )
+                self._position = position
+        await self._handle_missing(now_ms)
         if now_ms - self._saved_ms >= SAVE_INTERVAL_MS:
-            positions = (message.position - 1 for message in self._missing.values())
-            await database.write(_save_position, min(positions, default=position))
+            position = min((leg.position - 1 for leg in self._missing), default=position)
+            await self._books.database.write(_save_position, position, exempt_banks)
             self._saved_ms = now_ms
-        due: dict[int, list[Key]] = defaultdict(list)
-        for key, message in self._missing.items():
-            if message.retry_ms <= now_ms:
-                due[key.bank].append(key)
-        await asyncio.gather(*(self._request(bank, keys, now_ms) for bank, keys in due.items()))
 
-    async def _request(self, bank: int, keys: Sequence[Key], now_ms: int) -> None:
-        """Ask one bank for messages, and stop tracking those that have arrived or never will."""
-        replies = await self._sender.request_resend(bank, [key.id for key in keys])
+    async def _find_exempt_banks(self) -> list[int]:
+        return [
+            bank.id for name in self._exempt_names if (bank := await self._books.find_bank(name))
+        ]
+
+    async def _handle_missing(self, now_ms: int) -> None:
+        books, overdue_positions = self._books, set()
+        due: dict[int, list[CreditLeg]] = defaultdict(list)
+        for leg, message in self._missing.items():
+            if message.retry_ms is not None and message.retry_ms <= now_ms:
+                due[leg.payer_bank].append(leg)
+            if message.needs_case and now_ms - message.detected_ms >= self._grace_ms:
+                overdue_positions.add(leg.position)
+        for positions in batched(overdue_positions):
+            for credit in await books.run_query(self._read_overdue_credits, positions):
+                await books.database.write_durably(
+                    hold_credit, self._vault, credit, NO_MESSAGE, _REASON
+                )
+        await asyncio.gather(*(self._request(bank, legs, now_ms) for bank, legs in due.items()))
+        for leg, message in list(self._missing.items()):
+            message.needs_case &= leg.position not in overdue_positions
+            if not message.needs_case and message.retry_ms is None:
+                del self._missing[leg]
+        if hit_ids := await books.run_query(self._find_resolved_hits):
+            await books.database.write_durably(self._clear_open_hits, hit_ids)
+
+    async def _request(self, bank: int, legs: Sequence[CreditLeg], now_ms: int) -> None:
+        """Ask one bank for messages, and stop asking for those that have arrived or never will."""
+        keys = list({leg.key for leg in legs})
+        sender = require_present(self._sender, "only a gateway with `hand_over` requests messages")
+        replies = dict(
+            zip(keys, await sender.request_resend(bank, [key.id for key in keys]), strict=True)
+        )
         arrived = await self._books.database.read(interbank_store.existing_keys, keys)
-        for key, reply in zip(keys, replies, strict=True):
-            message = self._missing.pop(key)
-            if key in arrived:
-                log.info("recovered a lost message", payment=key.id.hex(), bank=bank)
+        for leg in legs:
+            message, reply = self._missing[leg], replies[leg.key]
+            message.retry_ms = None
+            if leg.key in arrived:
+                log.info("recovered a lost message", payment=leg.id.hex(), bank=bank)
             elif reply.is_final or now_ms - message.detected_ms > GIVE_UP_MS:
                 log.error(
                     "a settled payment has no message; ask the payer's bank for it",
-                    payment=key.id.hex(),
+                    payment=leg.id.hex(),
                     bank=bank,
                     why=reply.message,
                 )
             else:
-                self._missing[key] = message._replace(retry_ms=now_ms + RETRY_MS)
+                message.retry_ms = now_ms + min(RETRY_MS, now_ms - message.detected_ms)
 
-    def _read_page(self, snapshot: ReadSnapshot, after: int) -> tuple[dict[Key, int], int, bool]:
-        """Return the next settled payments from other gateways that commit to a message, the
+    def _read_page(
+        self, snapshot: ReadSnapshot, after: int
+    ) -> tuple[dict[CreditLeg, bool], int, bool]:
+        """Return the next credits without a message, each with whether it can be requested, the
         position to continue from, and whether more may follow.
         """
         viewer = Viewer("iso", participant=self._bank)
         snapshot, _ = stop_before_gap(snapshot, viewer, decode_position(after))
-        newest_position = last_block_position(snapshot.as_of.height)
-        query = _select_credits(snapshot.tables.payments, snapshot.tables.accounts, self._bank)
-        span = {"first": after + 1, "last": newest_position, "count": PAGE_MAX}
-        rows = snapshot.connection.execute(query, span).all()
-        positions = {
-            Key(Side.RECEIVED, row.participant, row.id): row.position
-            for row in rows
-            if parse_uetr_id(row.id) is not None
-        }
-        has_more = len(rows) == PAGE_MAX
-        next_position = rows[-1].position if has_more else max(after, newest_position)
-        return positions, next_position, has_more
-
-
-@lru_cache(maxsize=2)
-def _select_credits(payments: Table, accounts: Table, bank: int) -> Executable:
-    payer, payee = accounts.alias("payer"), accounts.alias("payee")
-    return (
-        select(payments.c.position, payments.c.id, payer.c.participant)
-        .join_from(payments, payer, payer.c.number == payments.c.payer)
-        .join(payee, payee.c.number == payments.c.payee)
-        .where(
-            payments.c.position.between(bindparam("first"), bindparam("last")),
-            payments.c.status == int(Status.SETTLED),
-            payments.c.request.is_not(None),
-            payee.c.participant == bank,
-            payer.c.participant != bank,
-            payer.c.participant.in_(select(HUB_CARDS.c.bank)),
+        position, last = snapshot.tables.payments.c.position, max(after, snapshot.last_position)
+        legs = read_credit_legs(snapshot, self._bank, position.between(after + 1, last), PAGE_MAX)
+        if has_more := len(legs) == PAGE_MAX:  # the page may end within a payment
+            last = legs[-1].position
+            legs += read_credit_legs(snapshot, self._bank, position == last)
+        if not (legs := select_without_message(snapshot, self._vault, legs)):
+            return {}, last, has_more
+        peers = set(snapshot.connection.scalars(select(HUB_CARDS.c.bank)) if self._sender else ())
+        return (
+            {leg: bool(leg.commitment) and leg.payer_bank in peers for leg in legs},
+            last,
+            has_more,
         )
-        .order_by(payments.c.position)
-        .limit(bindparam("count"))
-    )
+
+    def _read_overdue_credits(
+        self, snapshot: ReadSnapshot, positions: Sequence[int]
+    ) -> list[Credit]:
+        is_overdue = snapshot.tables.payments.c.position.in_(positions)
+        legs = read_credit_legs(snapshot, self._bank, is_overdue)
+        legs = select_without_message(snapshot, self._vault, legs)
+        return build_credits(snapshot, self._bank, legs, self._clock_ms())
+
+    def _find_resolved_hits(self, snapshot: ReadSnapshot) -> list[bytes]:
+        """Return the open hits of the credits whose messages have arrived since."""
+        query = select(BLOCKED.c.hit, BLOCKED.c.digest).join(HITS, HITS.c.id == BLOCKED.c.hit)
+        rows = snapshot.connection.execute(query.filter_by(bank=self._bank, state="open")).all()
+        payments, hit_ids = snapshot.tables.payments.c, []
+        for batch in batched(
+            row for row in rows if row.hit == derive_hit_id(NO_MESSAGE, row.digest)
+        ):
+            is_held = payments.digest_end.in_([id_suffix(row.digest) for row in batch])
+            legs = read_credit_legs(snapshot, self._bank, is_held & payments.request.is_not(None))
+            missing = {leg.position for leg in select_without_message(snapshot, self._vault, legs)}
+            legs = [leg for leg in legs if leg.position not in missing and parse_uetr_id(leg.id)]
+            resolved = build_credits(snapshot, self._bank, legs, 0)
+            hit_ids += [derive_hit_id(NO_MESSAGE, credit.blocked.digest) for credit in resolved]
+        return hit_ids
+
+    def _clear_open_hits(self, connection: Connection, hit_ids: Sequence[bytes]) -> None:
+        """The amounts stay blocked until the fraud service has found their messages clear."""
+        lock_access_log_head(connection, self._bank)
+        for hit in load_hits(connection, self._vault, self._bank, hit_ids):
+            if hit.state == "open":
+                clear_hit(connection, self._bank, hit.id.hex(), self._clock_ms())
 
 
 def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:
@@ -187,7 +261,10 @@ def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:
     return first_block_position(snapshot.as_of.height + 1 if height is None else height) - 1
 
 
-def _save_position(connection: Connection, position: int) -> None:
+def _save_position(connection: Connection, position: int, exempt_banks: Sequence[int]) -> None:
     connection.execute(select(GATEWAY.c.number).with_for_update())  # one writer at a time
     connection.execute(delete(CHECKED_POSITION))
-    connection.execute(insert(CHECKED_POSITION), {"position": position})
+    connection.execute(
+        insert(CHECKED_POSITION),
+        {"position": position, "exempt_banks": " ".join(map(str, exempt_banks))},
+    )

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from datetime import date
 from typing import Final, NamedTuple
 
+from sqlalchemy import Connection
+
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Original
 from tallystick.network.proofs.uetr_ids import (
@@ -19,6 +21,8 @@ from tallystick.network.proofs.uetr_ids import (
     next_attempt_id,
     parse_uetr_id,
 )
+from tallystick.services.books.compliance.restores.reopening import read_restored_ms
+from tallystick.services.books.compliance.screening.hits import holds_back_hits
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.messages.message_ids import (
@@ -26,7 +30,7 @@ from tallystick.services.iso.messages.message_ids import (
     derive_message_key,
     is_payment_message,
 )
-from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, Verdict
+from tallystick.services.iso.messages.payment_status import PENDING, RECALLED, REJECTED, Verdict
 from tallystick.services.iso.messages.transaction_ids import (
     derive_transaction_uetr,
     get_ledger_uetr,
@@ -40,6 +44,7 @@ from tallystick.services.iso.payment.transaction_claims import (
     build_claim,
 )
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.iso.store.tables import State
 from tallystick.services.personal_data.vault import Vault
 
@@ -48,6 +53,9 @@ COVERED: Final = "AG03"
 
 _NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the ledger yet.")
 _OUTCOME_UNKNOWN: Final = Verdict(PENDING, None, "The outcome of the payment is not known yet.")
+_MESSAGE_LOST: Final = Verdict(
+    PENDING, None, "Resend the payment's message to get its status. It is paid at most once."
+)
 _DATE_NOT_RECEIVED: Final = Verdict(
     PENDING,
     None,
@@ -80,7 +88,17 @@ class PaymentFinder:
     async def find(self, original: Original) -> FoundPayment | None:
         """Return the latest attempt of the payment that a message refers to.
 
-        The claim on a `TxId` decides which payment that is. A stored message makes its claim first,
+        A restore may have lost an undecided hit with its message, so such a rejection is withheld.
+        """
+        payment = await self._find_claimed(original)
+        if payment and payment.key and payment.row is None and payment.verdict.status == REJECTED:
+            is_recalled = payment.verdict.reason == RECALLED.reason
+            if not is_recalled and await self.database.read(_may_have_lost_hits):
+                return payment._replace(verdict=_MESSAGE_LOST, recall_status="PDCR")
+        return payment
+
+    async def _find_claimed(self, original: Original) -> FoundPayment | None:
+        """Return the payment that has claimed the `TxId`. A stored message makes its claim first,
         so that a recall never cancels a copy in place of its original.
         """
         uetr, derived_uetr = get_ledger_uetr(original), derive_transaction_uetr(original)
@@ -215,3 +233,10 @@ class PaymentFinder:
             and derive_message_key(message) == first_id
             for message in await self.decrypt_messages(list(rows.values()))
         )
+
+
+def _may_have_lost_hits(connection: Connection) -> bool:
+    gateway = owner(connection)
+    return bool(
+        gateway and holds_back_hits(connection, gateway.bank) and read_restored_ms(connection)
+    )

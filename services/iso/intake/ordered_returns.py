@@ -13,7 +13,8 @@ import structlog
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
-from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer
+from tallystick.network.iso20022.values import Agent, BankTransfer, CustomerTransfer, PaymentIds
+from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.iso20022.xml_writer import (
     agent_element,
     date_element,
@@ -22,6 +23,7 @@ from tallystick.network.iso20022.xml_writer import (
     parent_element,
     text_element,
 )
+from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals, format_amount
 from tallystick.network.wire.transactions.queues import date_from_number
@@ -33,10 +35,14 @@ from tallystick.services.books.compliance.screening.stopped_payments import (
 from tallystick.services.books.compliance.screening.tables import STOPPED
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.business_dates import load_current_calendar
-from tallystick.services.books.queries.name_lookup import load_parties_by_account
+from tallystick.services.books.queries.name_lookup import (
+    load_assets_by_code,
+    load_parties_by_account,
+)
 from tallystick.services.db.changes import Topic
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.messages.message_ids import response_message_id
+from tallystick.services.iso.payment.returns import NO_MESSAGE_ID
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side
@@ -104,16 +110,27 @@ class OrderedReturns:
                 await database.write_durably(update_payment, payment, refusal=refusal)
 
     def _build_document(self, snapshot: ReadSnapshot, payment: StoppedPayment) -> bytes | None:
-        """Return a payment's pacs.004, or None if the gateway does not have its message."""
+        """Return a payment's pacs.004, or None if it cannot be returned."""
         payer = load_parties_by_account(snapshot, [payment.payer])[payment.payer]
         key = Key(Side.RECEIVED, payer.participant or 0, payment.payment)
         rows = list(interbank_store.fetch_rows(snapshot.connection, [key]).values())
         original = next(iter(interbank_store.decrypt_payments(self._vault, rows)), None)
-        if original is None:
-            return None
+        credit = payment.payer, payment.asset, payment.amount_minor
+        source: Message | tuple[UetrId, Amount, Agent]
+        if original and (original[0].payer, original[0].asset, original[0].amount_minor) == credit:
+            source = original[1]
+        else:
+            exponent = load_assets_by_code(snapshot, [payment.asset])[payment.asset].exponent
+            minor, rest = divmod(
+                payment.amount_minor * 10 ** asset_decimals(payment.asset), 10**exponent
+            )
+            if rest or (uetr_id := parse_uetr_id(payment.payment)) is None:
+                return None
+            agent = Agent(None, None, None, None, snapshot.banks.name_of(key.bank))
+            source = uetr_id, Amount(payment.asset, minor), agent
         now_ms, zone = self._clock_ms(), self._reporter.zone
         return build_return(
-            original[1],
+            source,
             self._reporter.by,
             response_message_id(payment.digest, "return"),
             datetime.fromtimestamp(now_ms // 1_000, zone),
@@ -122,17 +139,27 @@ class OrderedReturns:
 
 
 def build_return(
-    original: Message, writer: RespondingBank, message_id: str, now: datetime, value_date: date
+    original: Message | tuple[UetrId, Amount, Agent],
+    writer: RespondingBank,
+    message_id: str,
+    now: datetime,
+    value_date: date,
 ) -> bytes | None:
-    """Return the pacs.004 for the whole of a pacs.008 or pacs.009, or None for another message."""
-    payment = original.content
-    if not isinstance(payment, CustomerTransfer | BankTransfer):
+    """Return the pacs.004 for the whole of a pacs.008 or pacs.009, or None for another payment."""
+    instructing: Agent | None
+    if not isinstance(original, Message):
+        (message_type, uetr, _), total, instructing = original
+        name, original_id = f"{message_type}.001.08", NO_MESSAGE_ID
+        ids, agent = PaymentIds(None, None, None, uetr), None
+    elif isinstance(payment := original.content, CustomerTransfer | BankTransfer):
+        name, original_id, ids = original.name, payment.message_id, payment.ids
+        total, instructing, agent = payment.amount, payment.instructing, payment.debtor_agent
+        if isinstance(payment, BankTransfer):
+            agent = agent or payment.debtor
+    else:
         return None
-    agent = payment.debtor_agent
-    if isinstance(payment, BankTransfer):
-        agent = agent or payment.debtor
-    currency = payment.amount.currency
-    amount = format_amount(payment.amount.minor, asset_decimals(currency))
+    currency = total.currency
+    amount = format_amount(total.minor, asset_decimals(currency))
     header = parent_element(
         "GrpHdr",
         text_element("MsgId", message_id),
@@ -145,20 +172,20 @@ def build_return(
         text_element("RtrId", message_id),
         parent_element(
             "OrgnlGrpInf",
-            text_element("OrgnlMsgId", payment.message_id),
-            text_element("OrgnlMsgNmId", original.name),
+            text_element("OrgnlMsgId", original_id),
+            text_element("OrgnlMsgNmId", name),
         ),
-        text_element("OrgnlInstrId", payment.ids.instruction),
-        text_element("OrgnlEndToEndId", payment.ids.end_to_end),
-        text_element("OrgnlTxId", payment.ids.transaction),
-        text_element("OrgnlUETR", payment.ids.uetr, 36),
+        text_element("OrgnlInstrId", ids.instruction),
+        text_element("OrgnlEndToEndId", ids.end_to_end),
+        text_element("OrgnlTxId", ids.transaction),
+        text_element("OrgnlUETR", ids.uetr, 36),
         f'<OrgnlIntrBkSttlmAmt Ccy="{currency}">{amount}</OrgnlIntrBkSttlmAmt>',
         f'<RtrdIntrBkSttlmAmt Ccy="{currency}">{amount}</RtrdIntrBkSttlmAmt>',
         date_element("IntrBkSttlmDt", value_date),
         agent_element("InstgAgt", writer.agent),
-        agent_element("InstdAgt", payment.instructing),
+        agent_element("InstdAgt", instructing),
         parent_element("RtrRsnInf", parent_element("Rsn", text_element("Cd", REASON))),
-        "" if payment.ids.uetr else parent_element("OrgnlTxRef", agent_element("DbtrAgt", agent)),
+        "" if ids.uetr else parent_element("OrgnlTxRef", agent_element("DbtrAgt", agent)),
     )
     return document_element(MESSAGE_NAME, parent_element("PmtRtr", header, transaction)).encode()
 

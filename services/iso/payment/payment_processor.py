@@ -60,7 +60,7 @@ from tallystick.services.iso.payment.payment_routes import (
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, SigningTerms
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
-from tallystick.services.iso.payment.returns import ReturnReserver
+from tallystick.services.iso.payment.returns import ReturnReserver, may_omit_message
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.value_dates import ValueDates
@@ -381,12 +381,12 @@ class PaymentProcessor:
         delivered, failed, postponed_ids = [], [], []
         for payment in ready:
             result = results.get(payment.row.key)
-            if isinstance(result, DeliveryFailure):
+            if isinstance(result, DeliveryFailure) and not may_omit_message(payment.message):
                 verdict = self._status_for_delivery_failure(payment.row, result)
                 stopped.append(((payment.row, payment.message), verdict))
                 failed.append(payment)
                 postponed_ids += [] if verdict.is_final else [payment.row.key]
-            elif result is None:
+            elif not isinstance(result, Row):
                 delivered.append(payment)
             else:
                 delivered.append(replace(payment, root=result.root, evidence=result))

@@ -15,6 +15,8 @@ earlier one (`wallet.payment_requests.refund_claims`).
 from functools import partial
 from typing import Final, NamedTuple
 
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import Return
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -38,6 +40,8 @@ from tallystick.wallet.keys.external import run_signing
 from tallystick.wallet.payment_requests.refunds import REFUNDS_MAX
 
 WRONG_AMOUNT: Final = "AM09"
+NO_MESSAGE_ID: Final = "NOMESSAGE"
+"""The `OrgnlMsgId` in the return of a credit that came without a message."""
 
 _NOT_RESERVED: Final = Verdict(
     PENDING, None, "The amount of the return has not been reserved on the ledger yet."
@@ -45,6 +49,12 @@ _NOT_RESERVED: Final = Verdict(
 _REFUND_IN_PROGRESS: Final = Verdict(
     PENDING, None, "The payee has begun a refund of this payment. The return awaits its outcome."
 )
+
+
+def may_omit_message(message: Message) -> bool:
+    """Return whether this returns a credit without a message, whose bank may have no gateway."""
+    content = message.content
+    return isinstance(content, Return) and content.original.message_id == NO_MESSAGE_ID
 
 
 class _Refunds(NamedTuple):

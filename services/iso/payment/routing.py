@@ -197,7 +197,8 @@ class DirectoryRouter:
             return Verdict(PENDING, None, text)
         original = received[0]
         key = Key(Side.RECEIVED, bank, original.id)
-        if not is_return_allowed(snapshot.connection, self._bank, key, original.payer):
+        credit = key, original.payer, original.position
+        if not is_return_allowed(snapshot, self._vault, self._bank, *credit):
             return Verdict(PENDING, None, "The original payment has not been delivered yet.")
         return Route(AccountId(original.payer), bank, original=original)
 

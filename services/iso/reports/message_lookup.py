@@ -14,10 +14,12 @@ from tallystick.network.iso20022.values import (
     Return,
 )
 from tallystick.network.iso20022.xml_element import Amount
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.reports.report_entries import ReportedPayment
 from tallystick.services.iso.screening.delivery_gate import find_withheld
+from tallystick.services.iso.screening.unapplied_credits import find_unapplied
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, State
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
@@ -63,6 +65,12 @@ class StoredMessages:
         }
         withheld = find_withheld(connection, self.bank, keys.values())
         return {payment: withheld[key] for payment, key in keys.items() if key in withheld}
+
+    def find_unapplied(
+        self, snapshot: ReadSnapshot, positions: Collection[int]
+    ) -> Mapping[int, bool]:
+        """Return the credits at these positions that lack their message."""
+        return find_unapplied(snapshot, self.vault, self.bank, positions)
 
     def _find_submitted_messages(
         self, connection: Connection, payments: Collection[ReportedPayment]

@@ -75,6 +75,12 @@ class ReportDataSource(Protocol):
         """
         ...
 
+    def find_unapplied(
+        self, snapshot: ReadSnapshot, positions: Collection[int]
+    ) -> Mapping[int, bool]:
+        """Like `withheld`, for the credits at these ledger positions that lack their message."""
+        ...
+
     def accounts(
         self, connection: Connection, accounts: Collection[bytes]
     ) -> Mapping[bytes, Account]:
@@ -99,6 +105,11 @@ class NoReportData:
     def withheld(
         self, connection: Connection, payments: Collection[ReportedPayment]
     ) -> Mapping[ReportedPayment, bool]:
+        return {}
+
+    def find_unapplied(
+        self, snapshot: ReadSnapshot, positions: Collection[int]
+    ) -> Mapping[int, bool]:
         return {}
 
     def accounts(
@@ -214,12 +225,19 @@ def build_entries(
     sides = read_report_account_details(snapshot, data_source, account_ids | counterparty_ids)
     line_payments = [_to_reported_payment(*amount, sides) for amount in amounts]
     payments = set(filter(None, line_payments))
-    withheld = data_source.withheld(snapshot.connection, payments)
+    withheld = dict(data_source.withheld(snapshot.connection, payments))
     shown = payments - withheld.keys() if has_details else set()
     messages = data_source.messages(snapshot.connection, shown)
+    unexplained = {
+        payment: line.place.position
+        for (line, amount_minor), payment in zip(amounts, line_payments, strict=True)
+        if payment and amount_minor > 0 and not (line.request and payment in messages)
+    }
+    unapplied = data_source.find_unapplied(snapshot, [*unexplained.values()] if has_details else [])
+    withheld |= {payment: unapplied[at] for payment, at in unexplained.items() if at in unapplied}
     entries = []
     for (line, amount_minor), payment in zip(amounts, line_payments, strict=True):
-        stored_message = None if payment is None else messages.get(payment)
+        stored_message = None if payment is None or payment in withheld else messages.get(payment)
         details = None if stored_message is None else extract_details(*stored_message)
         if details is None:
             details = _build_ledger_details(line, amount_minor, sides)

@@ -4,12 +4,17 @@ The gateway learns only whether it may deliver a message. One that is not screen
 same as one that a hit holds back. `services.fraud.screening.incoming_payments` is the other side.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
 from sqlalchemy import Connection, select, update
 
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance.cases.payment_enforcement import read_enforcement
+from tallystick.services.books.compliance.cases.unlisted_hits import Credit, hold_credit
+from tallystick.services.books.compliance.restores.witness import RestoreWitness
 from tallystick.services.books.compliance.screening.hits import holds_back_hits
 from tallystick.services.books.compliance.screening.lists import list_versions, read_current_digest
 from tallystick.services.books.compliance.screening.requests import (
@@ -20,16 +25,28 @@ from tallystick.services.books.compliance.screening.requests import (
     inbound_message_key,
     incoming_request_key,
 )
-from tallystick.services.books.compliance.screening.stopped_payments import find_stopped_payments
+from tallystick.services.books.compliance.screening.stopped_payments import (
+    StoppedPayment,
+    find_stopped_payments,
+)
 from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.queries.gaps import list_blocking_gaps
 from tallystick.services.db.changes import Topic, change_rows
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.iso.screening.unapplied_credits import (
+    find_disturbed_credits,
+    find_unapplied,
+)
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, State
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.personal_data.person_keys import KEY_LIST, batched
 from tallystick.services.personal_data.vault import Vault
+
+T = TypeVar("T")
 
 _HAS_KEY: Final = REQUESTS.c.key.in_(KEY_LIST)
 _RESULTS: Final = select(*REQUESTS.c["key", "commitment", "lists", "is_clear"]).where(_HAS_KEY)
@@ -60,6 +77,8 @@ class ScreenedMessages:
     """Those that are not clear, unless the store has nothing new to record about them."""
     returned: list[InboundMessage] = field(default_factory=list)
     """The withheld ones whose payments officers have returned."""
+    blocked: list[Credit] = field(default_factory=list)
+    """The credits that the ledger shows as blocked or seized, for a hit that has been lost."""
     missing_requests: list[ScreeningRequest] = field(default_factory=list)
 
 
@@ -74,6 +93,28 @@ class DeliveryGate:
         self._vault = vault
         self._bank = bank
         self._is_enabled = is_enabled
+        self._restores: tuple[RestoreWitness, Callable[[], Awaitable[bool]]] | None = None
+        self._caught_up_ms = 0
+        """The latest restore since which the books are known to have reached the ledger."""
+
+    def follow_restores(
+        self, witness: RestoreWitness, catch_up: Callable[[], Awaitable[bool]]
+    ) -> None:
+        """`catch_up` waits for the books to reach the ledger, and returns whether they have."""
+        self._restores = witness, catch_up
+
+    async def read_current(self, read: Callable[[], Awaitable[T]]) -> T:
+        """Return `read()` from books that have every return from before the latest restore."""
+        while True:
+            caught_up_ms, result = self._caught_up_ms, await read()
+            if self._restores is None or not self._is_enabled:
+                return result
+            witness, catch_up = self._restores
+            if (restored_ms := witness.restored_ms) == caught_up_ms:
+                return result
+            if not await catch_up():
+                raise Refused(RejectReason.NOT_READY, "The books service is still catching up.")
+            self._caught_up_ms = restored_ms
 
     def build_requests(self, messages: Sequence[InboundMessage]) -> dict[Key, ScreeningRequest]:
         """Return requests that have new messages screened while their payments are on the way."""
@@ -99,9 +140,10 @@ class DeliveryGate:
         return requests
 
     def classify(
-        self, connection: Connection, messages: Sequence[InboundMessage]
+        self, snapshot: ReadSnapshot, messages: Sequence[InboundMessage]
     ) -> ScreenedMessages:
         """Read which of these settled payments' messages may be delivered."""
+        connection = snapshot.connection
         results = self._read_results(connection, messages)
         screened, withheld = ScreenedMessages(), []
         for message in messages:
@@ -123,18 +165,51 @@ class DeliveryGate:
             elif message.row.state is State.WITHHELD:
                 continue
             screened.withheld.append(message)
+        self._compare_with_ledger(snapshot, screened)
         return screened
+
+    def _compare_with_ledger(self, snapshot: ReadSnapshot, screened: ScreenedMessages) -> None:
+        """Withhold the messages whose money was returned or is blocked, which a restored store
+        may not know.
+        """
+        messages = {item.request_key: item for item in screened.clear + screened.exempt}
+        commitments = [message.row.root for message in messages.values()]
+        for credit in find_disturbed_credits(snapshot, self._bank, commitments):
+            digest, payee, id_, *_ = blocked = credit.blocked
+            if (message := messages.get(inbound_message_key(credit.payer, id_))) is None:
+                continue
+            terms = blocked.asset, blocked.amount_minor, blocked.attested_ms
+            payment = StoppedPayment(
+                digest, self._bank, payee, credit.payer, id_, *terms, "returning"
+            )
+            ledger = read_enforcement(snapshot, payment)
+            is_blocked = (ledger.blocked_minor or ledger.seized_minor) and not ledger.hits
+            gaps = list_blocking_gaps(snapshot, payee, decode_position(credit.position).height)
+            if ledger.outcome == "settled":
+                screened.returned.append(message)
+            elif not self._is_enabled:
+                continue
+            elif is_blocked:
+                screened.blocked.append(credit)
+            elif ledger.outcome != "pending" and not gaps:
+                continue
+            screened.withheld.append(messages.pop(message.request_key))
+            (screened.clear if message in screened.clear else screened.exempt).remove(message)
 
     def withhold(self, connection: Connection, screened: ScreenedMessages) -> None:
         """Keep the withheld messages and their requests beyond their deadlines. A returned one is
         final.
         """
+        for credit in screened.blocked:
+            reason = "The ledger shows this amount as blocked or seized, but its hit is missing."
+            hold_credit(connection, self._vault, credit, "Decision lost in a restore", reason)
         messages = screened.withheld
         states = interbank_store.lock_states(connection, [message.row.key for message in messages])
         add_requests(connection, self._vault, screened.missing_requests)
         interbank_store.mark_withheld(connection, list(states))
         interbank_store.mark_returned(connection, [item.row.key for item in screened.returned])
         keep_requests(connection, [message for message in messages if message.row.key in states])
+        delete_requests(connection, [message.request_key for message in screened.returned])
         # Another instance has delivered these in the meantime.
         delete_requests(
             connection, [item.request_key for item in messages if item.row.key not in states]
@@ -215,12 +290,18 @@ def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> d
     }
 
 
-def is_return_allowed(connection: Connection, bank: int, key: Key, payer: bytes) -> bool:
+def is_return_allowed(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, key: Key, payer: bytes, position: int
+) -> bool:
     """Return whether a received payment is not held back, or officers have ordered its return."""
+    connection = snapshot.connection
     payment = find_stopped_payments(connection, bank, [key.id]).get((payer, key.id))
     if payment is not None:
         return payment.state not in ("held", "returning")
-    return not find_withheld(connection, bank, [key])
+    if holds_back_hits(connection, bank) and find_unapplied(snapshot, vault, bank, [position]):
+        return False
+    is_undelivered = connection.scalar(select(PASSED.c.until_ms).filter_by(key=key.raw))
+    return not (is_undelivered and find_withheld(connection, bank, [key]))
 
 
 def keep_requests(connection: Connection, messages: Sequence[InboundMessage]) -> None:

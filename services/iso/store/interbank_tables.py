@@ -5,7 +5,7 @@ Any change requires a migration in `services/books/database/store/migrations/ver
 
 from typing import Final
 
-from sqlalchemy import Column, Index, LargeBinary, SmallInteger, String, Table
+from sqlalchemy import Column, Index, LargeBinary, SmallInteger, String, Table, Text
 
 from tallystick.services.iso.store.search_tokens import SearchTokens, token_columns
 from tallystick.services.personal_data.tables import NUMBER, STORE
@@ -43,9 +43,14 @@ Index(
 Index("passed_messages_until", PASSED.c.until_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
 
 CHECKED_POSITION: Final = Table(
-    "passed_position", STORE, Column("position", NUMBER, primary_key=True, autoincrement=False)
+    "passed_position",
+    STORE,
+    Column("position", NUMBER, primary_key=True, autoincrement=False),
+    Column("exempt_banks", Text),
 )
-"""One row: the ledger position up to which lost messages were searched for (`lost_messages`)."""
+"""One row: the ledger position up to which lost messages were searched for (`lost_messages`), and
+the numbers of the `banks_without_messages`, separated by spaces.
+"""
 
 HUB_CARDS: Final = Table(
     "hub_cards",

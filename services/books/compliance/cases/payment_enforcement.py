@@ -17,6 +17,7 @@ from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
 from tallystick.services.books.compliance.screening.hits import HitState
 from tallystick.services.books.compliance.screening.requests import inbound_message_key
 from tallystick.services.books.compliance.screening.stopped_payments import (
@@ -60,6 +61,8 @@ class Enforcement:
     seized_minor: int
     free_minor: int
     """The account's balance less all blocked amounts. It is negative if they exceed it."""
+    is_returnable: bool = False
+    """Whether the gateway can write a pacs.004 that identifies this payment."""
 
     @property
     def is_cleared(self) -> bool:
@@ -81,8 +84,8 @@ class Enforcement:
         states = set(self.hits.values())
         if "open" in states or "confirmed" not in states:
             return "Confirm the hit first. A payment is not returned while a hit is undecided."
-        if not self.has_message or not derive_return_ids(self.payment.payment):
-            return "Only a pacs.008 or pacs.009 that the gateway has received can be returned."
+        if not self.is_returnable or not derive_return_ids(self.payment.payment):
+            return "Only a pacs.008 or pacs.009 with a message or a unique UETR can be returned."
         if self.outcome != "unordered":
             return "The ledger already has a return of this payment, or its rejection."
         if self.is_pooled and self.seized_minor:
@@ -164,13 +167,22 @@ def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforce
         outcome, position = _read_outcome(snapshot, payment)
     is_overtaken = outcome == "unordered" and _has_lost_id_to_marker(snapshot, payment)
     placed_minor, blocked_minor, seized_minor = _read_blocks(snapshot, payment, position)
+    hits = load_payment_hit_states(connection, payment)
+    is_returnable = has_message = connection.scalar(request_query) is not None
+    if derive_hit_id(NO_MESSAGE, payment.digest) in hits:
+        rows = _load_outcomes(
+            snapshot, snapshot.tables.payments.c.id_end == id_suffix(payment.payment)
+        )
+        statuses = [row.status for row in rows if row.payee_bank == payment.bank]
+        is_returnable = statuses.count(Status.SETTLED) == 1
     return Enforcement(
         payment=payment,
-        hits=load_payment_hit_states(connection, payment),
+        hits=hits,
         outcome="failed" if is_overtaken else outcome,
         was_pending=wait is not None or (is_overtaken and payment.account not in pooled_accounts),
         is_pooled=payment.account in pooled_accounts,
-        has_message=connection.scalar(request_query) is not None,
+        has_message=has_message,
+        is_returnable=is_returnable,
         placed_minor=placed_minor,
         blocked_minor=blocked_minor,
         seized_minor=seized_minor,
@@ -247,6 +259,7 @@ def _load_outcomes(
         select(accounts.account).where(is_payer).label("payer"),
         select(accounts.participant).where(is_payer).label("payer_bank"),
         select(accounts.account).where(accounts.number == payments.payee).label("payee"),
+        select(accounts.participant).where(accounts.number == payments.payee).label("payee_bank"),
         select(assets.code).where(assets.number == payments.asset).label("asset"),
     )
     # A transaction that reuses the id is rejected, and says nothing about the one that has it.

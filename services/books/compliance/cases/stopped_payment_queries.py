@@ -12,6 +12,7 @@ from tallystick.services.books.compliance.cases.payment_enforcement import (
 )
 from tallystick.services.books.compliance.cases.pending_payments import PaymentHit, describe_hits
 from tallystick.services.books.compliance.cases.store import CaseKey
+from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
 from tallystick.services.books.compliance.cases.views import StoppedPaymentView
 from tallystick.services.books.compliance.screening.stopped_payments import (
     PaymentState,
@@ -114,6 +115,11 @@ def build_payment_views(snapshot: ReadSnapshot, key: CaseKey) -> tuple[StoppedPa
 
 def _describe_status(enforcement: Enforcement) -> str:
     state = enforcement.payment.state
+    is_unapplied = derive_hit_id(NO_MESSAGE, enforcement.payment.digest) in enforcement.hits
+    if state == "held" and is_unapplied:
+        return (
+            "Your reports show it as unapplied. Without a message, credit it by hand once released."
+        )
     if state == "held" and not enforcement.has_message:
         return (
             "The payment came without a message, so only its accounts were screened, and your "

@@ -283,10 +283,11 @@ def add_hit(
     party: ScreenedParty,
     matches: Sequence[ListMatch],
     now_ms: int,
+    hit_id: bytes = b"",
 ) -> Hit:
     """Store a new, open hit."""
     hit = Hit(
-        id=urandom(ID_BYTES),
+        id=hit_id or urandom(ID_BYTES),
         person=vault.get_or_create_person(*party.marks),
         state="open",
         found_ms=now_ms,

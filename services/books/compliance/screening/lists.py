@@ -13,7 +13,7 @@ import msgspec
 from sqlalchemy import Connection, Select, delete, func, insert, select, update
 
 from tallystick.common.time_units import DAY_MS
-from tallystick.services.books.compliance.screening.tables import LISTS, PROGRESS
+from tallystick.services.books.compliance.screening.tables import HITS, LISTS, PROGRESS
 from tallystick.services.db.changes import Topic, announce, change_rows
 
 REPORT_INTERVAL_MS: Final = 5_000
@@ -23,6 +23,8 @@ STALE_MS: Final = 3 * DAY_MS
 """A list is out of date at this age. The alert SanctionsListStale uses the same limit."""
 EMBARGO_LIST: Final = "embargoed countries"
 """The name of the list of a bank's embargoed countries. No imported list can have this name."""
+LOST_FREEZE: Final = b"lost"
+"""The `account` of a hit that stands for a freeze which a restore has lost."""
 
 
 class ListVersion(NamedTuple):
@@ -135,6 +137,8 @@ def load_list_content(connection: Connection, version: ListVersion) -> bytes | N
 
 def activate_list(connection: Connection, list_version: ListVersion, content: bytes) -> ListVersion:
     """Put a list in force and return its stored version. Unchanged content keeps its version."""
+    if count_lost_freezes(connection, list_version.bank):  # a daily import must not end the wait
+        list_version = list_version._replace(checked_ms=0)
     same_list = LISTS.c.bank == list_version.bank, LISTS.c.name == list_version.name
     # The content is rewritten even if it is unchanged, which repairs a corrupt copy.
     result = connection.execute(
@@ -152,6 +156,12 @@ def activate_list(connection: Connection, list_version: ListVersion, content: by
     announce(connection, Topic.RECORDS)
     active_versions = list_versions(connection, list_version.bank)
     return next(version for version in active_versions if version.name == list_version.name)
+
+
+def count_lost_freezes(connection: Connection, bank: int) -> int:
+    """Return the number of lost freezes that officers have not dealt with."""
+    is_lost = HITS.c.bank == bank, HITS.c.account == LOST_FREEZE, HITS.c.state == "open"
+    return connection.scalar(select(func.count()).where(*is_lost)) or 0
 
 
 def deactivate_list(connection: Connection, bank: int, name: str, now_ms: int) -> bool:

@@ -286,7 +286,7 @@ async def test_restore_keeps_newer_sanctions_lists_and_confirmations(site):
     async with site.running() as books:
         assert await books.database.read(read_screening_state, books.keys) == (
             {"eu": b"content 6", "un": b"content 5"},
-            ["cleared", "confirmed", "open"],
+            ["open", "confirmed", "open"],
         )
         await books.database.write_durably(publish, "un", 8)
         newest = await asyncio.to_thread(site.back_up)

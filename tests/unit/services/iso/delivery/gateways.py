@@ -142,7 +142,9 @@ class GatewayHarness:
             gate,
             clock,
         )
-        self.lost_messages = LostMessages(self.books, self.sender, self.bank, clock)
+        self.lost_messages = LostMessages(
+            self.books, self.vault, self.sender, self.bank, 5, (), clock
+        )
         self.outbox = Outbox(self.database, clock, self.folder)
         self.delivery = InboundDelivery(
             self.books,

@@ -1,0 +1,1 @@
+"""What follows when the books database goes back in time."""

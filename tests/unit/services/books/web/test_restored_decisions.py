@@ -1,0 +1,182 @@
+"""Decisions that a database may have lost stop counting, however it went back in time."""
+
+import pytest
+from sqlalchemy import delete, insert, select, text
+
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.compliance.restores.reopening import reopen_decisions
+from tallystick.services.books.compliance.restores.tables import IDENTITY
+from tallystick.services.books.compliance.restores.witness import RestoreWitness
+from tallystick.services.books.compliance.screening.hits import (
+    FREEZE_MATCH,
+    FROZEN_CUSTOMER,
+    ScreenedParty,
+    add_hit,
+)
+from tallystick.services.books.compliance.screening.lists import read_current_digest
+from tallystick.services.books.database.store.tables import STORE_METADATA
+from tallystick.services.db.connections import open_database
+from tallystick.services.personal_data.identifiers import iban_identifier
+from tallystick.services.personal_data.tables import STORE
+from tests.books.ledgers import ALDER
+from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+
+NAME = "Ravenko Stellmire"
+
+
+@pytest.fixture
+def gateway(tmp_path):
+    with open_receiving_bank(tmp_path) as receiving_bank:
+        yield receiving_bank
+
+
+def back_up(gateway):
+    """Return a function that puts the bank's own records back, without telling any service."""
+    tables = {**STORE.tables, **STORE_METADATA.tables}.values()
+
+    def read_rows(connection):
+        return [connection.execute(select(table)).mappings().all() for table in tables]
+
+    def write_rows(connection):
+        for table, rows in zip(tables, backup, strict=True):
+            connection.execute(delete(table))
+            if rows:
+                connection.execute(insert(table), rows)
+
+    backup = gateway.run(gateway.database.read(read_rows))
+    return lambda: gateway.run(gateway.database.write(write_rows))
+
+
+def start_witness(gateway, name="fraud", database=None):
+    witness = RestoreWitness(
+        database or gateway.database, gateway.vault, gateway.folder / name, True
+    )
+    gateway.run(witness.start())
+    return witness
+
+
+def has_current_lists(gateway, database=None):
+    return gateway.run((database or gateway.database).read(read_current_digest, ALDER)) is not None
+
+
+def test_lost_confirmation_reopens_the_hit_once(gateway):
+    gateway.bank.import_name(NAME)
+    gateway.receive(NAME)
+    gateway.bank.decide(NAME, "clear_hit")
+    gateway.work()
+    assert gateway.close_case(NAME, "false_positive").status == 303
+    restore = back_up(gateway)
+    gateway.bank.sign_in().send(gateway.bank.find_hit(NAME)[0], action="reopen", text="News.")
+    gateway.bank.decide(NAME, "confirm_hit")
+    for name in ("fraud", "fraud", "standby"):
+        start_witness(gateway, name)
+    assert has_current_lists(gateway)
+    restore()
+    start_witness(gateway)
+    listed, clean = gateway.receive(NAME), gateway.receive("Henrike Aldous")
+    assert not gateway.is_delivered(clean)
+    gateway.bank.import_name("ANOTHER, Person")
+    start_witness(gateway, "standby")
+    gateway.work()
+    assert (gateway.is_delivered(listed), gateway.is_delivered(clean)) == (False, True)
+    cases = gateway.bank.read_json("/v1/cases")["cases"]
+    pages = [gateway.bank.sign_in().open(f"/cases/{case['number']}").text for case in cases]
+    assert any("a later decision may have been lost" in page for page in pages)
+
+
+def test_released_but_undelivered_message_waits_for_the_new_decision(gateway):
+    gateway.bank.import_name(NAME)
+    incoming = gateway.receive(NAME)
+    gateway.bank.decide(NAME, "clear_hit")
+    for _ in range(3):  # the gateway is down
+        gateway.ledger.now_ms += 2_000
+        gateway.bank.enforce()
+        gateway.screen()
+    assert gateway.read_payment(NAME)["state"] == "released"
+    gateway.run(gateway.database.write(reopen_decisions, gateway.vault, gateway.ledger.now_ms))
+    gateway.bank.import_name("ANOTHER, Person")
+    gateway.work()
+    assert not gateway.is_delivered(incoming)
+    gateway.bank.decide(NAME, "clear_hit")
+    gateway.work()
+    assert gateway.is_delivered(incoming)
+
+
+def test_recovered_messages_of_a_delisted_party_follow_the_ledger(gateway):
+    async def catch_up():
+        return is_caught_up
+
+    restore, other = back_up(gateway), "Korvath Dulsimer"
+    for name in (NAME, other):
+        gateway.bank.import_name(name)
+    returned, blocked = gateway.receive(NAME), gateway.receive(other)
+    gateway.bank.decide(NAME, "confirm_hit")
+    gateway.decide_payment(NAME, "return_payment")
+    gateway.work()
+    assert gateway.pay_return(returned)
+    start_witness(gateway)
+    restore()
+    gateway.screening.gate.follow_restores(start_witness(gateway), catch_up)
+    gateway.bank.entries.clear()
+    gateway.bank.import_name("ANOTHER, Person")
+    for incoming in (returned, blocked):
+        gateway.store_message(incoming.message)
+    is_caught_up = False
+    with pytest.raises(Refused, match="catching up"):
+        gateway.work()
+    is_caught_up = True
+    gateway.work()
+    assert not gateway.is_delivered(blocked)
+    assert gateway.read_blocked_minor(blocked.raw) == AMOUNT_MINOR
+    gateway.bank.decide(f"Payment {blocked.uetr}", "clear_hit")
+    gateway.work(4)
+    assert (gateway.is_delivered(returned), gateway.is_delivered(blocked)) == (False, True)
+
+
+def test_no_import_counts_until_officers_have_dealt_with_a_lost_freeze(gateway):
+    restore, vault = back_up(gateway), gateway.vault
+    customer = ScreenedParty(NAME, FROZEN_CUSTOMER, iban_identifier("DE89370400440532013000"))
+    gateway.run(gateway.database.write(add_hit, vault, ALDER, customer, [FREEZE_MATCH], 0))
+    gateway.bank.import_name(NAME)
+    start_witness(gateway)
+    restore()
+    start_witness(gateway)
+    gateway.bank.publish("ANOTHER, Person")
+    assert not has_current_lists(gateway)
+    gateway.bank.decide("Customer frozen at 1970-01-01 00:00:00 UTC", "clear_hit")
+    gateway.bank.import_name("THIRD, Person")
+    start_witness(gateway)
+    assert has_current_lists(gateway)
+
+
+def test_postgresql_is_checked_before_a_new_connection_is_used(tmp_path, server):
+    def run_sql(*statements):
+        for statement in statements:
+            gateway.run(
+                gateway.database.write(lambda store, sql=statement: store.execute(text(sql)))
+            )
+
+    def reconnect():
+        gateway.run(service.close())
+        return has_current_lists(gateway, service)
+
+    url = server.create_database()
+    promote = f"UPDATE {IDENTITY.name} SET identity = identity || '0'"
+    with open_receiving_bank(tmp_path, url) as gateway:
+        service, restore = open_database(url), back_up(gateway)
+        start_witness(gateway, database=service)
+        gateway.bank.import_name(NAME)
+        run_sql(promote)
+        assert reconnect(), "a failover without a loss"
+        restore()
+        assert not reconnect(), "a failover that has lost the import"
+        gateway.bank.import_name("ANOTHER, Person")
+        assert reconnect()
+        run_sql("ALTER TABLE restores RENAME TO old", "CREATE TABLE restores AS TABLE old")
+        assert not reconnect(), "tables that were loaded from a dump"
+        gateway.bank.import_name("THIRD, Person")
+        assert reconnect()
+        run_sql(promote)
+        start_witness(gateway, "new machine")
+        assert not reconnect(), "a promotion that no service has witnessed"
+        gateway.run(service.close())

@@ -1,0 +1,163 @@
+"""A credit with a UETR and no fitting message is unapplied, and blocked until it is screened."""
+
+import uuid
+
+import pytest
+
+from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.books.compliance.screening.hits import update_settings
+from tallystick.services.books.compliance.screening.requests import (
+    delete_requests,
+    inbound_message_key,
+)
+from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.payment.returns import may_omit_message
+from tallystick.services.iso.store import interbank_store
+from tests.books.dialects import DATABASES
+from tests.books.ledgers import ALDER, BIRCH
+from tests.books.receiving_bank import AMOUNT_MINOR, Incoming, open_receiving_bank
+from tests.unit.services.books.web.test_held_credits import route_hubs_return
+from tests.unit.services.iso.statements import open_notifier
+
+
+@pytest.fixture(scope="module", params=DATABASES)
+def gateway(request, tmp_path_factory):
+    url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
+    with open_receiving_bank(tmp_path_factory.mktemp("unapplied"), url) as receiving_bank:
+        receiving_bank.run(receiving_bank.search.start())
+        yield receiving_bank
+
+
+def pass_grace_period(gateway):
+    gateway.harness.index_new_blocks()
+    for _ in range(2):
+        gateway.run(gateway.search.recover())
+        gateway.work(2, 3_000)
+
+
+def pay_without_message(gateway, uetr=None):
+    uetr = uetr or str(uuid.uuid4())
+    terms = gateway.birch, gateway.account, AMOUNT_MINOR
+    raw = gateway.ledger.make_transfer(*terms, payment_id=derive_payment_id("pacs.008", uetr))
+    gateway.scenario.seal("received", raw)
+    gateway.harness.index_new_blocks()
+    return Incoming(uetr, None, raw)
+
+
+def is_last_credit_unapplied(gateway):
+    positions = [gateway.scenario.places["received"].position]
+    return bool(
+        gateway.run(
+            gateway.harness.books.run_query(gateway.reporter.known.find_unapplied, positions)
+        )
+    )
+
+
+def test_credit_is_unapplied_and_blocked_until_officers_release_it(gateway, tmp_path):
+    notifier, _ = gateway.run(open_notifier(gateway.reporter, tmp_path))
+    gateway.run(notifier.start())
+    credit = pay_without_message(gateway)
+    gateway.run(notifier.step())
+    (notification,) = (file.read_text() for file in tmp_path.glob("booked/*.xml"))
+    assert ("Unapplied funds" in notification, "<CdtrAcct>" in notification) == (True, False)
+    gateway.run(gateway.search.recover())
+    gateway.work(1)
+    assert (gateway.read_blocked_minor(credit.raw), route_hubs_return(gateway, credit)) == (
+        0,
+        "PDNG",
+    )
+    pass_grace_period(gateway)
+    assert gateway.read_blocked_minor(credit.raw) == AMOUNT_MINOR
+    assert is_last_credit_unapplied(gateway)
+    path, _ = gateway.bank.find_hit(f"Payment {credit.uetr}")
+    assert "its debtor was not screened" in gateway.bank.sign_in().open(path).text
+    gateway.bank.decide(f"Payment {credit.uetr}", "clear_hit")
+    gateway.restart()
+    pass_grace_period(gateway)
+    assert (gateway.read_blocked_minor(credit.raw), is_last_credit_unapplied(gateway)) == (0, False)
+
+
+def test_officers_can_return_a_credit_without_a_message(gateway):
+    credit = pay_without_message(gateway)
+    name = f"Payment {credit.uetr}"
+    pass_grace_period(gateway)
+    gateway.bank.decide(name, "confirm_hit")
+    assert gateway.decide_payment(name, "return_payment").status == 303
+    gateway.work()
+    returned = gateway.read_return(credit)
+    assert (returned.content.amount.minor, may_omit_message(returned)) == (AMOUNT_MINOR, True)
+    assert route_hubs_return(gateway, credit) == gateway.birch.account
+    assert gateway.pay_return(credit)
+    gateway.work()
+    assert gateway.read_payment(name)["state"] == "returned"
+
+
+def test_late_message_releases_its_credit_only_if_it_is_clear(gateway):
+    gateway.bank.import_name("Korvath Dulsimer")
+    clean, listed = payments = (
+        gateway.announce("Henrike Aldous"),
+        gateway.announce("Korvath Dulsimer"),
+    )
+    for payment in payments:
+        gateway.run(gateway.database.write(interbank_store.delete_rows, [payment.message.key.raw]))
+        key = inbound_message_key(gateway.birch.account, payment.id)
+        gateway.run(gateway.database.write(delete_requests, [key]))
+        gateway.scenario.seal("received", payment.raw)
+    pass_grace_period(gateway)
+    assert gateway.read_blocked_minor(clean.raw) == AMOUNT_MINOR
+    for payment in payments:
+        gateway.store_message(payment.message)
+    pass_grace_period(gateway)
+    assert (gateway.is_delivered(clean), gateway.read_blocked_minor(clean.raw)) == (True, 0)
+    assert not gateway.is_delivered(listed)
+    assert gateway.read_blocked_minor(listed.raw) == AMOUNT_MINOR
+
+
+def test_message_covers_only_the_payment_that_it_announces(gateway):
+    ledger, other = gateway.ledger, gateway.ledger.open(BIRCH)
+    ledger.seal(ledger.make_issue(other, AMOUNT_MINOR))
+
+    def pay(incoming, payer=gateway.birch, amount_minor=AMOUNT_MINOR, **changes):
+        fields = {"payment_id": incoming.id, "payload_root": incoming.message.root} | changes
+        raw = ledger.make_transfer(payer, gateway.account, amount_minor, **fields)
+        gateway.scenario.seal("received", raw)
+        return raw
+
+    delivered = gateway.receive("Henrike Aldous")
+    payments = (
+        pay(gateway.announce("Henrike Aldous"), payload_root=bytes(32)),
+        pay(gateway.announce("Henrike Aldous"), payment_id=b"x" * 32),
+        pay(gateway.announce("Henrike Aldous"), amount_minor=1),
+        pay(delivered, other),
+        delivered.raw,
+        pay(delivered, payment_id=b"y" * 32, payload_root=b"a payment request".ljust(32)),
+    )
+    for _ in range(2):
+        pass_grace_period(gateway)
+    assert list(map(gateway.read_blocked_minor, payments)) == [12_50, 12_50, 1, 12_50, 0, 0]
+    gateway.bank.decide(name := f"Payment {delivered.uetr}", "confirm_hit")
+    assert "unique UETR" in gateway.decide_payment(name, "return_payment").text
+
+
+def test_exempt_bank_needs_no_message_and_other_credits_get_only_a_case(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        default_search, clock = gateway.search, lambda: gateway.ledger.now_ms
+        books = gateway.harness.books
+        gateway.search = LostMessages(
+            books, gateway.vault, None, ALDER, 5, ["birch & sons <bank>"], clock
+        )
+        gateway.run(gateway.search.start())
+        pay_without_message(gateway)
+        assert not is_last_credit_unapplied(gateway)
+        pass_grace_period(gateway)
+        assert gateway.bank.read_json("/v1/cases")["cases"] == []
+        gateway.search = default_search
+        gateway.run(gateway.database.write(update_settings, ALDER, holds_back_hits=False))
+        credit = pay_without_message(gateway)
+        pass_grace_period(gateway)
+        (case,) = gateway.bank.read_json("/v1/cases")["cases"]
+        assert "without a message" in gateway.bank.sign_in().open(f"/cases/{case['number']}").text
+        assert (gateway.read_blocked_minor(credit.raw), is_last_credit_unapplied(gateway)) == (
+            0,
+            True,
+        )
