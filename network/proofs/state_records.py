@@ -76,6 +76,7 @@ _RECOVERY_KEY: Final = b"recovery/"
 _HEX_SUFFIX_PREFIXES: Final = (b"customer/", b"waiting/")
 _BANK_KEY_PATTERNS: Final = {
     **dict.fromkeys((APPOINTED_KEY, _RECOVERY_KEY, b"departure/"), re.compile("")),
+    b"former-thresholds/": re.compile(""),
     b"bank-limits/": re.compile("[A-Z][A-Z0-9]{2,11}"),
     b"queue/": re.compile("[A-Z][A-Z0-9]{2,11}"),
     b"bank-role/": re.compile("[a-z-]{1,24}"),
@@ -143,7 +144,7 @@ def parse_record_name(name: str) -> bytes:
     `customer/BANK/PSEUDONYM` (64 hex digits), `controls-from` and `incoming-findings`. Level 6
     adds `queue/BANK/CODE` and `calendar/CODE`, and level 7 `authority-keys`,
     `signing-limits/ID`, `banks`, `recovery/BANK` and `departure/BANK`. Level 8 adds
-    `key-origin/ID`, and level 9 `limit-signers/ID`.
+    `former-thresholds/BANK` and `key-origin/ID`, and level 9 `limit-signers/ID`.
     """
     if (key := _parse_bank_record_name(name)) is not None:
         return key

@@ -115,6 +115,7 @@ NEVER_SUCCEEDS = {
         "POST /v1/approvals/{approval}/signatures",
         "POST /v1/limits/replay",
         "POST /v1/payees",
+        "POST /v1/screening-changes",
         "POST /v1/webhooks",
         "POST /v1/webhooks/{number}/secret",
         "POST /v1/webhooks/{number}/test",

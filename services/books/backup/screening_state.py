@@ -10,8 +10,11 @@ also reopens the decisions that let money move (`compliance.restores.reopening`)
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from operator import itemgetter
 from typing import Any, NamedTuple
 
+from msgspec import DecodeError
 from sqlalchemy import Connection, Select, Table, delete, insert, inspect, select, update
 
 from tallystick.common.clock import unix_ms
@@ -25,10 +28,13 @@ from tallystick.services.books.compliance.screening.lists import (
     list_versions,
     load_list_content,
 )
+from tallystick.services.books.compliance.screening.policy import Policy
+from tallystick.services.books.compliance.screening.signed_log import read_policy
 from tallystick.services.books.compliance.screening.tables import (
     BLOCKED,
     HITS,
     LISTS,
+    LOG,
     SETTINGS,
     STOPPED,
 )
@@ -48,6 +54,7 @@ class ScreeningState(NamedTuple):
     """The sanctions alerts, without their own number and that of their case."""
     dual_clearing_banks: Sequence[int] = ()
     stopped: _Rows = ()
+    log: _Rows = ()
 
 
 class PreservedScreening(NamedTuple):
@@ -91,6 +98,7 @@ def read_lists_and_hits(connection: Connection) -> ScreeningState:
         fetch_rows(alerts_query),
         connection.scalars(banks_query).all() if has_settings else (),
         fetch_rows(select(STOPPED)) if inspect(connection).has_table(STOPPED.name) else (),
+        fetch_rows(select(LOG)) if inspect(connection).has_table(LOG.name) else (),
     )
 
 
@@ -123,12 +131,26 @@ def merge_screening_state(
             connection.execute(uncleared_hit.values(freeze_state=freeze_state))
     for bank in old_state.dual_clearing_banks:
         update_settings(connection, bank, dual_clearing=True)
+    _keep_later_logs(connection, old_state.log)
     reopened_count = _reopen_later_hits(connection, vault, old_state)
     _replace_stopped_payments(connection, old_state.stopped)
     reopen_decisions(connection, vault, unix_ms())
     return PreservedScreening(
         list_count, hit_count, bool(list_versions(connection)), reopened_count
     )
+
+
+def _keep_later_logs(connection: Connection, rows: _Rows) -> None:
+    """Keep each bank's signed log unless it is invalid, or the backup's goes further."""
+    for bank in {row["bank"] for row in rows}:
+        own_rows = sorted((row for row in rows if row["bank"] == bank), key=itemgetter("number"))
+        policy, restored = Policy(), read_policy(connection, bank)
+        with suppress(ValueError, DecodeError):
+            for row in own_rows:
+                policy.append(row["content"])
+            if not policy.pins.keys() < restored.pins.keys():
+                connection.execute(delete(LOG).filter_by(bank=bank))
+                connection.execute(insert(LOG), own_rows)
 
 
 def _reopen_later_hits(connection: Connection, vault: Vault, old_state: ScreeningState) -> int:

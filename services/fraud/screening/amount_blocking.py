@@ -29,9 +29,10 @@ from tallystick.services.books.compliance.screening.stopped_payments import (
     update_payment,
 )
 from tallystick.services.books.compliance.screening.tables import REQUESTS, STOPPED
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.db.changes import Topic, announce
+from tallystick.services.fraud.screening.screener import Screener
 
 BATCH_SIZE: Final = 50
 RECHECK_MS: Final = 1_000
@@ -55,13 +56,13 @@ class AmountBlocking:
 
     def __init__(
         self,
-        books: Books,
+        screener: Screener,
         build_restriction: Callable[[StoppedPayment, bool], Restrict],
         submit: Callable[[Sequence[Restrict]], Awaitable[list[RejectReason | None]]],
         clock_ms: Callable[[], int],
     ) -> None:
         """`build_restriction` returns what blocks a payment's amount or, with False, lifts that."""
-        self._books = books
+        self._books, self._signatures = screener.books, screener.signatures
         self._build_restriction = build_restriction
         self._submit = submit
         self._clock_ms = clock_ms
@@ -93,7 +94,9 @@ class AmountBlocking:
         for payment in load_stopped_payments(snapshot.connection, *is_due, limit=BATCH_SIZE):
             enforcement = read_enforcement(snapshot, payment)
             plan = _plan_incoming if payment.is_incoming else _plan_outgoing
-            plans.append((enforcement, plan(snapshot, enforcement)))
+            is_signed = self._signatures.is_payment_signed(snapshot.connection, enforcement)
+            step = plan(snapshot, enforcement) if is_signed else _Step(rechecks=True)
+            plans.append((enforcement, step))
         return plans
 
     def _store_steps(

@@ -32,4 +32,5 @@ async def open_screener(config: FraudConfig, books: Books) -> AsyncIterator[Scre
             config.screening_threshold,
             config.require_payer_name,
             config.require_payee_name,
+            config.screening_log,
         )

@@ -95,7 +95,7 @@ class HitEnforcement:
         self._submit = submit
         self._clock_ms = clock_ms
         self._terms = Terms.of(screener.books.genesis)
-        self._blocking = AmountBlocking(self._books, self._build_block, submit, clock_ms)
+        self._blocking = AmountBlocking(screener, self._build_block, submit, clock_ms)
         self._applied: dict[bytes, PauseAction] = {}
         """The latest action that is known to be on the ledger, by payment digest."""
         self._lists: LoadedLists | None = None
@@ -203,7 +203,7 @@ class HitEnforcement:
 
     async def _enforce_payment_hits(self, bank: int) -> bool:
         """Pause, resume or end a batch of payments with hits. Return whether more are due."""
-        hits = await self._books.run_query(find_pending_hits, bank)
+        hits = await self._books.run_query(self._read_pending_hits, bank)
         actions = {digest: _choose_pause_action(states.values()) for digest, states in hits.items()}
         self._applied = {
             digest: action
@@ -244,6 +244,14 @@ class HitEnforcement:
         await self._books.database.write_durably(_record_refusals, payments, reasons)
         require_accepted(reasons, harmless=(RejectReason.NOT_PENDING,))
         return len(due_digests) > BATCH_SIZE
+
+    def _read_pending_hits(
+        self, snapshot: ReadSnapshot, bank: int
+    ) -> dict[bytes, dict[bytes, HitState]]:
+        return {
+            digest: self._screener.signatures.verify_states(snapshot.connection, bank, states)
+            for digest, states in find_pending_hits(snapshot, bank).items()
+        }
 
     def _link_hits(
         self,
@@ -335,6 +343,8 @@ class HitEnforcement:
                 snapshot.as_of.time_ms,
             )
             for hit in freezes.list_due_freezes(snapshot.connection, self._vault, bank)
+            if hit.freeze_state == "due"
+            or not self._screener.signatures.find_unsigned_hits(snapshot.connection, bank, [hit.id])
         ]
 
     def _build_pause_attestation(self, payment: BankPayment, action: PauseAction) -> Attest:

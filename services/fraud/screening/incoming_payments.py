@@ -50,7 +50,6 @@ from tallystick.services.fraud.screening.decision import (
 )
 from tallystick.services.fraud.screening.hit_alerts import (
     Finding,
-    read_party_states,
     record_findings,
 )
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
@@ -180,7 +179,7 @@ class IncomingScreening:
         for request in requests:
             key, payment = request.key, stopped.get(split_request_key(request.key))
             settled_findings = findings[key] if payment or key in credits_by_key else []
-            states = read_party_states(connection, self._screener.vault, settled_findings)
+            states = self._screener.read_party_states(connection, settled_findings)
             # The gateway checks that the lists are current when it delivers the message.
             may_deliver = is_clear(decide_payment(evidence[key], states, are_lists_current=True))
             if payment is not None:

@@ -239,6 +239,7 @@ class BackgroundScreening:
             for changes in (self._message_changes, self._request_changes, self._directory_changes):
                 changes.wake()
         await self._screener.flush_findings()
+        await self._screener.signatures.undo_unsigned_decisions(self._books.database)
         return False
 
     async def _run_repeatedly(

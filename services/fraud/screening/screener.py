@@ -17,11 +17,13 @@ from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
+from tallystick.services.books.compliance.screening.hits import HitState, ScreenedParty
 from tallystick.services.books.compliance.screening.lists import (
     ListVersion,
     compute_lists_digest,
     list_versions,
 )
+from tallystick.services.books.compliance.screening.policy import Settings
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.screening.bank_parties import EntryReuse, PaymentToScreen
 from tallystick.services.fraud.screening.decision import (
@@ -44,6 +46,7 @@ from tallystick.services.fraud.screening.party_names import (
     read_named_parties,
     store_certified_names,
 )
+from tallystick.services.fraud.screening.signature_check import NotSigned, SignatureCheck
 from tallystick.services.personal_data.vault import Vault
 
 UNRECORDED_MAX: Final = 10_000
@@ -64,6 +67,7 @@ class Screener:
         threshold: int,
         require_payer_name: bool = False,
         require_payee_name: bool = True,
+        pins: Mapping[str, str] | None = None,
     ) -> None:
         self.books = books
         self.vault = vault
@@ -71,7 +75,10 @@ class Screener:
         self.status = ScreeningStatus()
         self.activation = ListActivation(books)
         self._threshold = threshold
-        self.required_names = require_payer_name, require_payee_name
+        self._configured_names = require_payer_name, require_payee_name
+        self.signatures = SignatureCheck(vault, pins or {})
+        self._signed_settings: dict[int, Settings] = {}
+        self._loaded_thresholds: dict[int, int] = {}
         self._loading = asyncio.Lock()
         self._unrecorded: list[tuple[Finding, int]] = []
         self.attempted_versions: Sequence[ListVersion] = []
@@ -79,6 +86,15 @@ class Screener:
         self._catching_up: asyncio.Task[None] | None = None
         self._recording = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
+
+    @property
+    def required_names(self) -> tuple[bool, bool]:
+        """Whether the payer and the payees need names, in fraud.toml or in a signed log."""
+        (payer, payee), signed = self._configured_names, list(self._signed_settings.values())
+        return (
+            payer or any(settings.require_payer_name for settings in signed),
+            payee or any(settings.require_payee_name for settings in signed),
+        )
 
     async def reload_lists(self) -> None:
         """Load the lists that have changed. A bank whose lists fail to load keeps its old ones,
@@ -132,26 +148,42 @@ class Screener:
                 errors.append(
                     f"bank {bank}: import {', '.join(stale_lists)} again after the restore"
                 )
-            digest = compute_lists_digest(versions)
-            if bank in self.lists and self.lists[bank].digest == digest:
-                continue
-            identical_lists = next(
-                (bank_lists for bank_lists in self.lists.values() if bank_lists.digest == digest),
-                None,
-            )
             try:
-                new_lists = identical_lists or await load_lists(
-                    self.books.database, versions, self._threshold, self.lists.values()
-                )
+                await self._load_bank_lists(bank, versions)
             except OperationalError as error:
                 errors.append(f"bank {bank}: {error}")
-                continue
-            self.lists[bank] = new_lists
-            log.info(
-                "sanctions lists loaded", bank=bank, lists=[version.name for version in versions]
-            )
         self.attempted_versions = active_versions
         self.set_error("loading lists", "; ".join(errors))
+
+    async def _load_bank_lists(self, bank: int, versions: Sequence[ListVersion]) -> None:
+        database, digest = self.books.database, compute_lists_digest(versions)
+        try:
+            signed = await database.read(self.signatures.require_lists, bank, versions)
+        except NotSigned:
+            if bank in self.lists and self.lists[bank].digest == digest:
+                del self.lists[bank]  # other lists would clear no payment
+            raise
+        self._signed_settings[bank] = signed
+        threshold = min(self._threshold, signed.screening_threshold)
+        identical = {
+            owner: lists
+            for owner, lists in self.lists.items()
+            if (lists.digest, self._loaded_thresholds[owner]) == (digest, threshold)
+        }
+        if bank not in identical:
+            lists = next(iter(identical.values()), None)
+            lists = lists or await load_lists(database, versions, threshold, self.lists.values())
+            self.lists[bank], self._loaded_thresholds[bank] = lists, threshold
+            log.info("sanctions lists loaded", bank=bank, lists=[item.name for item in versions])
+
+    def read_party_states(
+        self, connection: Connection, findings: Sequence[Finding]
+    ) -> dict[ScreenedParty, HitState]:
+        """Return the state of each party's hits. Raise `NotSigned` for an unsigned clearance."""
+        states = read_party_states(connection, self.vault, findings)
+        cleared = (finding for finding in findings if states[finding.party] == "cleared")
+        self.signatures.require_findings(connection, cleared)
+        return states
 
     async def screen(
         self,
@@ -280,7 +312,7 @@ class Screener:
         """Return the results by digest, and queue the findings that are not cleared."""
         findings = list_findings(collected, now_ms)
         read = self.books.database.read
-        states = await read(read_party_states, self.vault, findings) if findings else {}
+        states = await read(self.read_party_states, findings) if findings else {}
         if can_record := len(self._unrecorded) < UNRECORDED_MAX:
             uncleared = (finding for finding in findings if states[finding.party] != "cleared")
             self._unrecorded += [(finding, now_ms) for finding in uncleared]

@@ -27,6 +27,11 @@ from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals, format_amount
 from tallystick.network.wire.transactions.queues import date_from_number
+from tallystick.services.books.compliance.screening.releases import (
+    build_payment_release,
+    is_permitted,
+)
+from tallystick.services.books.compliance.screening.signed_log import read_policy
 from tallystick.services.books.compliance.screening.stopped_payments import (
     StoppedPayment,
     load_stopped_payments,
@@ -97,6 +102,9 @@ class OrderedReturns:
             load_stopped_payments, *is_due, STOPPED.c.bank == self._reporter.bank
         )
         for payment in payments:
+            policy = await database.read(read_policy, payment.bank)
+            if not is_permitted(policy, build_payment_release("return_payment", payment)):
+                continue  # the fraud service undoes it
             refusal = "NARR"
             if (document := await self._books.run_query(self._build_document, payment)) is not None:
                 rejection = (await self._intake.ingest_file([document])).rejection

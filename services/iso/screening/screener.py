@@ -24,6 +24,7 @@ from tallystick.services.books.compliance.screening.requests import (
     find_unscreened_keys,
     outgoing_request_key,
 )
+from tallystick.services.books.compliance.screening.signed_log import read_policy
 from tallystick.services.books.compliance.screening.stopped_payments import find_undecided_ids
 from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import Database
@@ -155,6 +156,7 @@ async def start_screening(
     database: Database, vault: Vault, bank: int, holds_back_hits: bool
 ) -> MessageScreening:
     """Return a gateway's screening, and store its setting for the fraud service and for reports."""
-    if await database.read(hits.holds_back_hits, bank) != holds_back_hits:
+    is_forbidden = not holds_back_hits and (await database.read(read_policy, bank)).is_enforced
+    if is_forbidden or await database.read(hits.holds_back_hits, bank) != holds_back_hits:
         await database.write_durably(hits.update_settings, bank, holds_back_hits=holds_back_hits)
     return MessageScreening(database, vault, bank, unix_ms, holds_back_hits)

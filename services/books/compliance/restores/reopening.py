@@ -9,6 +9,7 @@ from tallystick.services.books.compliance.cases.unlisted_hits import UNAPPLIED, 
 from tallystick.services.books.compliance.restores.tables import IDENTITY, RESTORES
 from tallystick.services.books.compliance.screening.hits import RESCREEN_MESSAGES, load_hits
 from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
+from tallystick.services.books.compliance.screening.releases import void_signatures
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.approvals import decrypt_approvals, save_approvals
@@ -50,6 +51,7 @@ def reopen_decisions(connection: Connection, vault: Vault, now_ms: int) -> None:
     connection.execute(update(STOPPED).values(due_ms=0, approved_action=None, first_approver=None))
     is_returning = STOPPED.c.state.in_(("returning", "return_due", "return_sent"))
     connection.execute(update(STOPPED).where(is_returning).values(state="held"))
+    void_signatures(connection)
     _restart_open_approvals(connection, vault, now_ms)
     announce(connection, Topic.RECORDS)
 

@@ -21,8 +21,10 @@ from sqlalchemy import (
     update,
 )
 
+from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance.screening.signed_log import read_policy
 from tallystick.services.books.compliance.screening.tables import (
     BLOCKED,
     HITS,
@@ -228,7 +230,12 @@ def holds_back_hits(connection: Connection, bank: int) -> bool:
 
 
 def update_settings(connection: Connection, /, bank: int, **values: bool) -> None:
-    """Change some of a bank's columns of `SETTINGS`."""
+    """Change some of a bank's columns of `SETTINGS`. With signed decisions, none can be false."""
+    if not all(values.values()) and read_policy(connection, bank).is_enforced:
+        raise OperationalError(
+            "dual clearing and hold_back_hits cannot be off until two reviewers have signed the "
+            "removal of four_eyes from bank.toml"
+        )
     if not connection.execute(update(SETTINGS).filter_by(bank=bank).values(**values)).rowcount:
         connection.execute(insert(SETTINGS), {"bank": bank, "dual_clearing": False, **values})
     announce(connection, Topic.RECORDS)

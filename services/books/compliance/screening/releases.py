@@ -1,19 +1,25 @@
 """Relates the rows of hits and stopped payments to the releases that reviewers have signed."""
 
 from hashlib import sha256
+from os import urandom
 from typing import Final
 
 import msgspec
 from sqlalchemy import Connection, select
 
 from tallystick.services.books.compliance.screening.hits import Hit
-from tallystick.services.books.compliance.screening.policy import Policy, Release, Revocation
+from tallystick.services.books.compliance.screening.policy import (
+    Appointment,
+    Policy,
+    Release,
+    Revocation,
+)
 from tallystick.services.books.compliance.screening.signed_log import lock_policy, request_change
 from tallystick.services.books.compliance.screening.stopped_payments import (
     StoppedPayment,
     load_stopped_payments,
 )
-from tallystick.services.books.compliance.screening.tables import HITS, STOPPED
+from tallystick.services.books.compliance.screening.tables import HITS, LOG, STOPPED
 from tallystick.wallet.core.screening_statements import describe_action
 
 UNSENT_RETURN_STATES: Final = ("returning", "return_due")
@@ -66,6 +72,14 @@ def revoke_unused_releases(connection: Connection, bank: int, *sentences: str) -
         used = {*hits.values(), *(release.sentence for release in payments)}
         if unused := sorted({*sentences, *policy.releases.keys() - used}):
             request_change(connection, bank, Revocation(unused))
+
+
+def void_signatures(connection: Connection) -> None:
+    """After a restore, void the reopened decisions and whatever was signed since the backup."""
+    for bank in connection.scalars(select(LOG.c.bank).distinct().order_by(LOG.c.bank)).all():
+        revoke_unused_releases(connection, bank)
+        reviewers = lock_policy(connection, bank).reviewers
+        request_change(connection, bank, Appointment(reviewers, urandom(16)))
 
 
 def _hash(content: object) -> bytes:

@@ -1,0 +1,166 @@
+"""Checks the database's lists and decisions against each bank's signed log, before they are used.
+
+Each check runs in the transaction that reads the decision. `undo_unsigned_decisions` then reopens
+what failed, so that officers can decide again.
+"""
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+
+import structlog
+from sqlalchemy import Connection, case, select, update
+
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.services.books.compliance.cases.payment_enforcement import Enforcement
+from tallystick.services.books.compliance.screening import releases
+from tallystick.services.books.compliance.screening.hits import (
+    RESCREEN_MESSAGES,
+    HitState,
+    load_hits,
+)
+from tallystick.services.books.compliance.screening.lists import ListVersion, list_versions
+from tallystick.services.books.compliance.screening.policy import Policy, Release, Settings
+from tallystick.services.books.compliance.screening.signed_log import lock_policy, read_policy
+from tallystick.services.books.compliance.screening.stopped_payments import (
+    StoppedPayment,
+    update_payment,
+)
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
+from tallystick.services.books.database.store import access_log
+from tallystick.services.db.changes import Topic, change_rows
+from tallystick.services.db.connections import Database
+from tallystick.services.fraud.screening.hit_alerts import Finding
+from tallystick.services.fraud.screening.list_removals import collect_marks, read_entries
+from tallystick.services.personal_data.vault import Vault
+
+log = structlog.get_logger("fraud")
+
+
+class NotSigned(OperationalError):
+    """The database claims something that the reviewers have not signed."""
+
+
+class SignatureCheck:
+    """Each `require` method raises `NotSigned` if a signature is missing."""
+
+    def __init__(self, vault: Vault, pins: Mapping[str, str]) -> None:
+        self._vault, self._pins = vault, pins
+        self._revoked: set[str] = set()
+        """Every revoked statement that this process has seen, even if the log is cut back later."""
+        self._refused_hits: set[bytes] = set()
+        self._checked_lists: dict[tuple[int, str], object] = {}
+        self._enforcing_banks: set[int] = set()
+
+    def require_lists(
+        self, connection: Connection, bank: int, versions: Sequence[ListVersion]
+    ) -> Settings:
+        """Check that these lists lack nothing, and return the weakest permitted settings."""
+        policy = self._read_policy(connection, bank)
+        if not policy.is_enforced:
+            return Settings()
+        if policy.error:
+            raise NotSigned(
+                f"the screening log is not trusted, because {policy.error}; run `tallystick bank setup`"
+            )
+        self._enforcing_banks.add(bank)
+        for name, marks in policy.lists.items():
+            version = next((version for version in versions if version.name == name), None)
+            state = version and version.digest, marks
+            if self._checked_lists.get((bank, name)) != state:
+                if version and version not in list_versions(connection, bank):
+                    raise OperationalError(f"the list {name} was replaced while it was loading")
+                if not marks <= collect_marks(read_entries(connection, version)):
+                    raise NotSigned(
+                        f"the list {name} lacks entries whose removal is not signed; import it again"
+                    )
+                self._checked_lists[bank, name] = state
+        return policy.settings
+
+    def require_findings(self, connection: Connection, findings: Iterable[Finding]) -> None:
+        """Check the cleared hits on these findings' parties."""
+        for bank, marks in {(finding.bank, finding.party.marks) for finding in findings}:
+            person = self._vault.get_or_create_person(*marks)
+            query = select(HITS.c.id).filter_by(bank=bank, person=person, state="cleared")
+            if self.find_unsigned_hits(connection, bank, connection.scalars(query).all()):
+                raise NotSigned("a decision lacks the signatures of two reviewers")
+
+    def verify_states(
+        self, connection: Connection, bank: int, states: Mapping[bytes, HitState]
+    ) -> dict[bytes, HitState]:
+        """Return the states of these hits, in which an unsigned clearance is open."""
+        ids = [hit_id for hit_id, state in states.items() if state == "cleared"]
+        unsigned = self.find_unsigned_hits(connection, bank, ids)
+        return {id_: "open" if id_ in unsigned else state for id_, state in states.items()}
+
+    def is_payment_signed(self, connection: Connection, enforcement: Enforcement) -> bool:
+        """Return whether a stopped payment's clearances, return and waiver are all signed."""
+        payment, states = enforcement.payment, dict(enforcement.hits)
+        return self.verify_states(connection, payment.bank, states) == states and all(
+            self._is_signed(self._read_policy(connection, payment.bank), release)
+            for release in releases.list_payment_releases(payment)
+        )
+
+    def find_unsigned_hits(
+        self, connection: Connection, bank: int, ids: Collection[bytes]
+    ) -> set[bytes]:
+        """Return those of these hits that need a signed clearance and have none."""
+        if not ids or not (policy := self._read_policy(connection, bank)).is_enforced:
+            return set()
+        hits = load_hits(connection, self._vault, bank, ids)
+        signed = {hit.id for hit in hits if self._is_signed(policy, releases.build_clearance(hit))}
+        self._refused_hits.update(ids := set(ids) - signed)
+        self._refused_hits -= signed
+        return ids
+
+    async def undo_unsigned_decisions(self, database: Database) -> None:
+        """Reopen the hits, and cancel the returns and waivers, that lack signatures."""
+        for bank in sorted(self._enforcing_banks):
+            if any(await database.read(self._find_unsigned, bank)):
+                await database.write_durably(self._undo, bank)
+
+    def _find_unsigned(
+        self, connection: Connection, bank: int
+    ) -> tuple[set[bytes], list[StoppedPayment]]:
+        policy = self._read_policy(connection, bank)
+        if not policy.settings.four_eyes:  # `require_lists` reports a log that is not trusted
+            return set(), []
+        hits, payments = releases.load_decisions(connection, bank)
+        suspects = {hit_id for hit_id in hits if hits[hit_id] not in policy.releases}
+        suspects |= self._refused_hits.intersection(hits)
+        return self.find_unsigned_hits(connection, bank, suspects), [
+            payment for release, payment in payments.items() if not self._is_signed(policy, release)
+        ]
+
+    def _undo(self, connection: Connection, bank: int) -> None:
+        lock_policy(connection, bank)
+        hit_ids, payments = self._find_unsigned(connection, bank)
+        freeze_state = case((HITS.c.freeze_state == "lift", "done"), else_=HITS.c.freeze_state)
+        reopening = update(HITS).values(state="open", decided_ms=None, freeze_state=freeze_state)
+        for hit_id in hit_ids:
+            change_rows(connection, Topic.RECORDS, reopening.filter_by(id=hit_id))
+            is_stopped = STOPPED.c.digest.in_(select(BLOCKED.c.digest).filter_by(hit=hit_id))
+            connection.execute(update(STOPPED).where(is_stopped).values(due_ms=0))
+        for payment in payments:
+            state = "held" if payment.state in releases.UNSENT_RETURN_STATES else payment.state
+            update_payment(connection, payment, state=state, is_waived=False, due_ms=0)
+        if count := len(hit_ids) + len(payments):
+            change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
+            releases.revoke_unused_releases(connection, bank)
+            event = access_log.AccessAction.CHANGE, f"unsigned decisions undone: {count}"
+            access = access_log.Access(bank, unix_ms(), access_log.OPERATOR_AUTHOR, *event)
+            access_log.append_access_log_entry(connection, access)
+            log.error("unsigned screening decisions were undone", bank=bank)
+
+    def _is_signed(self, policy: Policy, release: Release) -> bool:
+        _, statement = policy.releases.get(release.sentence, (b"", ""))
+        return releases.is_permitted(policy, release) and statement not in self._revoked
+
+    def _read_policy(self, connection: Connection, bank: int) -> Policy:
+        """Return the bank's policy. If its log is not trusted, the result permits nothing."""
+        policy = read_policy(connection, bank)
+        if policy.needs_acceptance:
+            return Policy(error="two reviewers have not accepted it yet")
+        if error := policy.find_trust_error(self._pins.get(str(bank), "")):
+            return Policy(error=error)
+        self._revoked |= policy.revoked
+        return policy
