@@ -28,7 +28,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.approval_batches import ApprovalBatchesMixin
-from tallystick.wallet._api.approvals import REQUEST_EXPIRIES_MAX
+from tallystick.wallet._api.approvals import RECENT_REQUESTS_MAX
 from tallystick.wallet._api.bank_standing import BankStandingMixin
 from tallystick.wallet._api.calendars import CalendarsMixin
 from tallystick.wallet._api.control_queries import ControlQueriesMixin
@@ -174,7 +174,7 @@ class Wallet(
         self.badges = Badges(self.endpoints, self.checker, self.digester, now_ms)
         self._idempotency_check = IdempotencyCheck(self.reader, self.checker, self.used_ids)
         self._merger = SubmissionMerger(self.endpoints, self.checker)
-        self._request_expiries = BoundedCache(limit=REQUEST_EXPIRIES_MAX)
+        self._recent_requests = BoundedCache(limit=RECENT_REQUESTS_MAX)
 
     def __init_subclass__(cls, **kwargs: object) -> None:
         """Make an override of a method's earlier name also override its current name."""

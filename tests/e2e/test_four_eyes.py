@@ -163,6 +163,8 @@ def test_payment_request_is_paid_once_after_approval(treasury: Treasury, capture
         anna.wallet.prepares_approvals = True
         with pytest.raises(ApprovalPending) as pending:
             anna.pay_request(request)
+        status = treasury.run("ben", "approval", "status", pending.value.approval.id, has_key=False)
+        assert re.search(rf"^reference +order-{capture}$", status, re.MULTILINE)
         approval = ben.fetch_approval(pending.value.approval.id)
         assert approval.transaction.valid_until_ms == request.until_ms
         assert treasury.prepare("pay", str(request), "--yes") == approval.id

@@ -38,8 +38,8 @@ from tallystick.wallet.submission.retry import Wait
 
 LOOKUP_TIMEOUT_S: Final = 3.0
 """How long a wallet that prepares approvals waits to learn how many signatures are required."""
-REQUEST_EXPIRIES_MAX: Final = 10_000
-"""Maximum number of request expiries that a wallet remembers, each for the length of one call."""
+RECENT_REQUESTS_MAX: Final = 10_000
+"""Maximum number of payment requests that a wallet remembers, each for the length of one call."""
 GATEWAY_TIMEOUT_S: Final = 30.0
 """How long an approver waits by default for the gateway to submit an approved payment."""
 GATEWAY_POLL_S: Final = 0.5
@@ -83,8 +83,9 @@ class ApprovalsMixin(SubmissionMixin):
         until_ms = self._approval_deadline_ms(transaction, self._reference_time_ms())
         draft = structs.replace(transaction, valid_until_ms=until_ms, witnesses=())
         signed = await self._sign_and_notify(draft, on_signed=None)
+        request = str(self._recent_requests.get(transaction.id) or "")
         try:
-            approval = await self._approvals.prepare(signed.raw, get_attached_credential())
+            approval = await self._approvals.prepare(signed.raw, get_attached_credential(), request)
         except DecisionUnknown as error:
             raise OutcomeUnknown(error.message, signed.reference, hint=error.hint) from None
         if not has_same_intent(approval.transaction, transaction):
@@ -194,7 +195,8 @@ class ApprovalsMixin(SubmissionMixin):
         )
 
     def _approval_deadline_ms(self, transaction: Transaction, now_ms: int) -> int:
-        request_until_ms = self._request_expiries.get(transaction.id)
+        request = self._recent_requests.get(transaction.id)
+        request_until_ms = None if request is None else request.until_ms
         return approval_deadline_ms(transaction, self.terms, now_ms, request_until_ms)
 
     async def _submit_approval(self, approval: ListedApproval, timeout_s: float | None) -> Outcome:

@@ -78,8 +78,8 @@ class WalletBase:
     used_ids: UsedIds
     _idempotency_check: IdempotencyCheck
     _merger: SubmissionMerger
-    _request_expiries: BoundedCache[bytes, int]
-    """When the requests of recent payments expire, by payment id. An approval ends by then."""
+    _recent_requests: BoundedCache[bytes, PaymentRequest]
+    """The requests of recent payments, by payment id. An approval shows one, and ends with it."""
     prepares_approvals = False
     """Whether a transaction that needs more signatures is listed for approval instead of being
     sent. The method that signed it then raises `ApprovalPending`.

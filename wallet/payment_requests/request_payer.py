@@ -82,7 +82,7 @@ class PayingWallet(Protocol):
     endpoints: Endpoints
     checker: Checker
     looks_before_repeating: bool
-    _request_expiries: BoundedCache[bytes, int]
+    _recent_requests: BoundedCache[bytes, PaymentRequest]
 
     @property
     def account(self) -> AccountId: ...
@@ -263,7 +263,7 @@ async def _attempt_payment(
         )
     else:
         payment = _build_payment(wallet, request, amount_minor, attempt_id, now_ms, allow_hold)
-    wallet._request_expiries.put(attempt_id, request.until_ms)
+    wallet._recent_requests.put(attempt_id, request)
     with attach_payee_credential(request.badge):
         outcome = await wallet.send_once(payment, timeout_s, "ordered" if allow_hold else "final")
     if isinstance(outcome, Rejected) and outcome.reason is RejectReason.ID_TAKEN:

@@ -4,7 +4,7 @@ Every page counts them in its navigation, and the home page lists them. Ownershi
 attention: each item stays on its own page for everyone who may see it.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from sqlalchemy import exists, func, or_, select
@@ -15,7 +15,7 @@ from tallystick.services.books.compliance.cases.queries import build_case_summar
 from tallystick.services.books.compliance.cases.seizures import find_cases_to_sign
 from tallystick.services.books.compliance.holds.queries import load_legs_at
 from tallystick.services.books.compliance.screening.signed_log import list_proposals
-from tallystick.services.books.compliance.screening.tables import HITS, STOPPED
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.case_tables import CASES
 from tallystick.services.books.database.visibility import ComplianceDetail, get_user_name
@@ -30,6 +30,7 @@ from tallystick.services.books.queries.index_ranges import bank_condition
 from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.books.queries.payee_names import find_own_accounts, with_payee_names
 from tallystick.services.books.queries.reserved_funds import review_case_condition
+from tallystick.services.books.queries.versions import in_force_condition
 from tallystick.services.books.web.request_context import PageRequest
 
 LISTED_MAX: Final = 5
@@ -122,18 +123,7 @@ class _WorkFinder:
         snapshot, officer, cases = self._snapshot, self._request.require_officer(), CASES.c
         numbers = find_cases_to_sign(snapshot, officer, self.accounts, self._request.now_ms)
         is_open = cases.closed_ms.is_(None)
-        for table, column in ((HITS, "person"), (STOPPED, "digest")):
-            half_approved = select(cases.number).where(
-                cases.bank == officer.bank,
-                is_open,
-                ALERTS.c.bank == cases.bank,
-                ALERTS.c.case_number == cases.number,
-                table.c.bank == cases.bank,
-                table.c[column] == ALERTS.c[column],
-                table.c.first_approver.is_not(None),
-                table.c.first_approver.not_in(self._pseudonyms),
-            )
-            numbers.update(snapshot.connection.scalars(half_approved))
+        numbers.update(self._iter_unfinished_decisions(officer.bank))
         is_second = cases.number.in_(numbers)
         is_own = is_open & or_(cases.owner.is_(None), cases.owner.in_(self._pseudonyms))
         query = select(CASES).where(
@@ -147,6 +137,32 @@ class _WorkFinder:
             snapshot, officer, snapshot.connection.execute(query).all()
         )
         return Work(total, [(summary, summary.number in numbers) for summary in summaries])
+
+    def _iter_unfinished_decisions(self, bank: int) -> Iterator[int]:
+        """Yield the open cases with another officer's first approval, or with money to release."""
+        snapshot, cases, alerts = self._snapshot, CASES.c, ALERTS.c
+        open_cases = select(cases.number).where(
+            cases.bank == bank,
+            cases.closed_ms.is_(None),
+            alerts.bank == bank,
+            alerts.case_number == cases.number,
+        )
+        for table, column in ((HITS, "person"), (STOPPED, "digest")):
+            approver = table.c.first_approver
+            query = open_cases.where(table.c.bank == bank, table.c[column] == alerts[column])
+            query = query.where(approver.is_not(None), approver.not_in(self._pseudonyms))
+            yield from snapshot.connection.scalars(query)
+        blocks = snapshot.tables.controls.restrictions
+        query = open_cases.where(
+            BLOCKED.c.digest == alerts.digest,
+            HITS.c.id == BLOCKED.c.hit,
+            HITS.c.state == "cleared",
+            blocks.c.subject == BLOCKED.c.payer,
+            blocks.c.reference == BLOCKED.c.digest,
+            blocks.c.amount_minor > 0,
+            in_force_condition(snapshot, blocks),
+        )
+        yield from snapshot.connection.scalars(query) if self.accounts else ()
 
     def add_screening_changes(self, work: Work) -> Work:
         officer = self._request.require_officer()

@@ -53,8 +53,6 @@ from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.core.signed_transaction import Signed
 from tallystick.wallet.errors import WalletError
 
-VALID_MS: Final = 600_000
-
 RULINGS: Final = {
     "let-go": Ruling.LET_GO,
     "deny": Ruling.DENY,
@@ -160,7 +158,7 @@ async def _build_decision(
         ruling=ruling,
         id=PaymentId(token_bytes(32)),
         now_ms=page_request.now_ms,
-        valid_for_ms=VALID_MS,
+        valid_for_ms=page_request.valid_for_ms,
     )
 
 

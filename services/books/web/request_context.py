@@ -42,6 +42,7 @@ from tallystick.services.books.web.sessions import (
     delete_cookie,
 )
 from tallystick.services.books.web.templating import PageRenderer
+from tallystick.wallet.core.approval_terms import approval_validity_ms
 from tallystick.wallet.core.tx_builder import Terms
 
 P = ParamSpec("P")
@@ -151,6 +152,11 @@ class PageRequest:
     def terms(self) -> Terms:
         """The network's terms, without the assets that were added after genesis."""
         return Terms.of(self.books.genesis)
+
+    @property
+    def valid_for_ms(self) -> int:
+        """How long a user has to sign: ten minutes, unless the network allows less."""
+        return min(600_000, approval_validity_ms(self.books.genesis.parameters.max_validity_ms))
 
     @property
     def today(self) -> Day:

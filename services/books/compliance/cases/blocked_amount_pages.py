@@ -123,7 +123,7 @@ def _render_release_page(
         reference=first_amount.restriction.reference,
         id=PaymentId(token_bytes(32)),
         now_ms=page_request.now_ms,
-        valid_for_ms=control_signing.VALID_MS,
+        valid_for_ms=page_request.valid_for_ms,
     )
     amount_texts = (
         make_amount_formatter(entry.asset)(entry.restriction.amount_minor)

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
+from tallystick.services.books.api.query_parameters import parse_int_param
 from tallystick.services.books.compliance.cases.actions import (
     TEXT_MAX,
     CaseAction,
@@ -42,6 +42,7 @@ from tallystick.services.books.compliance.cases.views import (
 from tallystick.services.books.compliance.screening.signed_log import SignatureRequired
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Officer, Viewer
+from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
 from tallystick.wallet.core.screening_statements import build_statement_typed_data
@@ -76,7 +77,7 @@ async def create_case(page_request: PageRequest) -> web.StreamResponse:
                 page_request.books, officer, change_id, signature, page_request.now_ms
             )
             return redirect("/cases")
-        account = parse_account_param(form.get("account", "").strip(), "The account")
+        account = await resolve_account(page_request, form.get("account", ""))
         number = await open_case(
             page_request.books, officer, account, form.get("text", ""), page_request.now_ms
         )
@@ -178,9 +179,10 @@ async def _render_list_page(
     form_values: Mapping[str, str] | None = None,
 ) -> web.Response:
     fields = get_nonempty_fields(page_request, *_FILTERS)
-    query = parse_case_query(
-        fields | get_nonempty_fields(page_request, "cursor"), parse_selected_period(page_request)
-    )
+    filters = fields | get_nonempty_fields(page_request, "cursor")
+    if "account" in fields:
+        filters["account"] = (await resolve_account(page_request, fields["account"])).hex()
+    query = parse_case_query(filters, parse_selected_period(page_request))
     await file_alerts(page_request.books, page_request.now_ms, batches_max=1)
     page = await page_request.run_query(
         lambda snapshot, _: list_cases(snapshot, officer, query, page_request.now_ms)

@@ -146,7 +146,7 @@ async def prepare_restriction(page_request: PageRequest) -> web.StreamResponse:
         reference=reference,
         id=PaymentId(token_bytes(32)),
         now_ms=page_request.now_ms,
-        valid_for_ms=control_signing.VALID_MS,
+        valid_for_ms=page_request.valid_for_ms,
     )
     facts = [("Name", controls.holder.name)] if controls.holder.name else []
     facts += [

@@ -23,7 +23,6 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.control_signing import (
-    VALID_MS,
     Fact,
     list_signers,
     read_bank_form,
@@ -120,7 +119,9 @@ def _build_queue_transaction(
     """Build the unsigned transaction that reorders a queued payment or removes it."""
     terms = page_request.terms
     payment_id = PaymentId(token_bytes(32))
-    envelope = build_envelope(terms, signer, payment_id, page_request.now_ms, VALID_MS)
+    envelope = build_envelope(
+        terms, signer, payment_id, page_request.now_ms, page_request.valid_for_ms
+    )
     payment_key = AccountId(payment.payer.account), PaymentId(payment.id), TxDigest(payment.digest)
     if action.move is not None:
         return ManageQueue(*envelope, *payment_key, int(action.move), int(action.priority))

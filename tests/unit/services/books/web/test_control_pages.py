@@ -8,6 +8,7 @@ from msgspec import json
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.struct_models import derive_model
+from tallystick.services.books.app import work
 from tallystick.services.books.compliance.cases.export_verification import (
     read_export,
     verify_export,
@@ -191,3 +192,16 @@ def test_seizure_spans_sessions_and_export_verifies(bank, tmp_path):
     assert verify_export(files, bank.fake_ledger.genesis).ok
     kinds = [payment.get("kind") for payment in json.decode(files["case.json"])["payments"]]
     assert {"seize", "instruction"} <= set(kinds), kinds
+
+
+def test_cleared_amount_waits_for_a_reviewer_who_does_not_own_the_case(bank, monkeypatch):
+    monkeypatch.setattr(work, "find_own_accounts", lambda *_: {bank.reviewer.account})
+    case, alert, digest = bank.hit(bank.customer(), "Brenna Oskvist", 12_00)
+    officer = bank.officer()
+    officer.send(case, action="assign", owner="another officer")
+    assert case not in officer.open("/").links("/cases/")
+    officer.send(case, action="clear_hit", alert=alert, text="A namesake.")
+    assert case in officer.open("/").links("/cases/")
+    release = {"reference": digest.hex(), "action": "release", "signer": bank.root.account.hex()}
+    bank.sign(officer, officer.send(f"{case}/blocked", **release), bank.root)
+    assert case not in officer.open("/").links("/cases/")

@@ -57,3 +57,10 @@ def test_frozen_customer_is_not_taken_for_the_account_for_blocked_funds(gateway)
         assert (
             f"{label} {holder.account.hex()}" in user.open(f"/accounts/{holder.account.hex()}").text
         )
+
+
+def test_case_is_opened_and_found_by_the_holders_name(gateway):
+    gateway.bank.name(gateway.bank.customer(), "Greta Holm")
+    user = sign_in(gateway, "Omar")
+    case = user.send("/cases", account="greta holm", text="A tip.").headers["location"]
+    assert user.open("/cases?account=Greta+Holm").links("/cases/") == [case]
