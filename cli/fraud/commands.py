@@ -334,11 +334,20 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
         f"The features or scores of payments {first} to {last} differ from the recorded ones."
         for first, last in mismatches
     ]
+    unverifiable = sum(scored_range.payments for scored_range in result.unverifiable)
+    verified = result.payments - unverifiable
     success_message = (
-        f"{result.payments:,} payments have the same features and scores as recorded, bit for bit."
+        f"{verified:,} payments have the same features and scores as recorded, bit for bit."
     )
     document = {"payments": result.payments, "models": result.models, "differ": mismatches}
-    print_result(as_json, document, *(lines or [success_message]))
+    lines = lines or [success_message]
+    if unverifiable:
+        document["unverifiable"] = unverifiable
+        lines.append(
+            f"{unverifiable:,} payments cannot be verified, because a customer was erased or "
+            "unlinked, or a message arrived, after they were scored."
+        )
+    print_result(as_json, document, *lines)
     raise typer.Exit(1 if mismatches else 0)
 
 

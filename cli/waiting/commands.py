@@ -41,7 +41,7 @@ from tallystick.wallet.core.account_limits import Limits, RuleUsage
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
-from tallystick.wallet.history.held_payments import PayerActivity, WaitingPayment
+from tallystick.wallet.history.held_payments import PayerActivity, PayerBaseline, WaitingPayment
 
 app = top_level_group("holds")
 
@@ -226,7 +226,10 @@ def _build_held_payment_document(held_payment: WaitingPayment, terms: Terms) -> 
     payment = held_payment.payment
     outcome = held_payment.outcome
     leg_fields = {} if payment else {"legs": [build_leg_document(leg) for leg in outcome.legs]}
-    activities = held_payment.since_held
+    activities, customer_activities = (
+        None if sent is None else list(map(_to_json_fields, sent))
+        for sent in (held_payment.since_held, held_payment.customer_since_held)
+    )
     return {
         "digest": held_payment.digest.hex(),
         "payer": outcome.reference.account.hex(),
@@ -240,8 +243,10 @@ def _build_held_payment_document(held_payment: WaitingPayment, terms: Terms) -> 
         "until_ms": held_payment.until_ms,
         "let_go_by": [account.hex() for account in held_payment.let_go_by],
         "findings": _build_finding_documents(held_payment, terms),
-        "usual": _build_baseline_document(held_payment),
-        "since_held": None if activities is None else list(map(_to_json_fields, activities)),
+        "usual": _build_baseline_document(held_payment.usual),
+        "since_held": activities,
+        "customer_usual": _build_baseline_document(held_payment.customer_usual),
+        "customer_since_held": customer_activities,
     }
 
 
@@ -260,9 +265,8 @@ def _build_finding_documents(held_payment: WaitingPayment, terms: Terms) -> list
     return documents
 
 
-def _build_baseline_document(held_payment: WaitingPayment) -> dict[str, Any] | None:
+def _build_baseline_document(baseline: PayerBaseline | None) -> dict[str, Any] | None:
     """Return the payer's usual activity as a JSON object, or None if it is unknown."""
-    baseline = held_payment.usual
     if baseline is None:
         return None
     return {
@@ -294,7 +298,11 @@ def _format_activity(activity: PayerActivity) -> str:
 
 def _show_held_payment(held_payment: WaitingPayment, terms: Terms) -> None:
     payment = held_payment.payment
-    baseline = held_payment.usual
+    baseline, activities = held_payment.usual, held_payment.since_held
+    scope = baseline and "the whole paying and receiving accounts, which customers may share"
+    if held_payment.customer_usual is not None:
+        baseline, activities = held_payment.customer_usual, held_payment.customer_since_held
+        scope = None
     if payment is not None:
         typer.secho(f"{payment.amount} {payment.asset}", bold=True)
     else:
@@ -310,8 +318,9 @@ def _show_held_payment(held_payment: WaitingPayment, terms: Terms) -> None:
             "since": format_timestamp(held_payment.since_ms),
             "until": f"{deadline}, then the reserved funds are returned",
             "agreed": ", ".join(account.hex() for account in held_payment.let_go_by) or None,
-            "usually": None if baseline is None else _format_usual_activity(held_payment),
-            "sent since": "; ".join(map(_format_activity, held_payment.since_held or ())) or None,
+            "usually": None if baseline is None else _format_usual_activity(baseline),
+            "sent since": "; ".join(map(_format_activity, activities or ())) or None,
+            "counted": scope,
         }
     )
     asset = "" if payment is None else payment.asset
@@ -326,9 +335,8 @@ def _show_held_payment(held_payment: WaitingPayment, terms: Terms) -> None:
         typer.echo(format_score_line(fraud_score))
 
 
-def _format_usual_activity(held_payment: WaitingPayment) -> str:
-    baseline = held_payment.usual
-    if baseline is None or not baseline.payments:
+def _format_usual_activity(baseline: PayerBaseline) -> str:
+    if not baseline.payments:
         return "nothing sent in the 30 days before this payment"
     noun = "payment" if baseline.payments == 1 else "payments"
     summary = f"{baseline.payments} {noun} in {baseline.days} days, typically {baseline.typical}"

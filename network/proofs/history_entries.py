@@ -89,6 +89,10 @@ class OutcomeFields(Struct, frozen=True, kw_only=True):
     """Present only for a marker of the ISO 20022 gateway, which is bookkeeping and not a payment.
     Its payee, asset and amount are placeholders.
     """
+    customer: Hex | UnsetType = UNSET
+    """For a payment of your bank's ISO 20022 gateway, the random id of your own customer's account
+    at the payment hub. Absent after an erasure.
+    """
 
 
 class Line(OutcomeFields, frozen=True, kw_only=True):

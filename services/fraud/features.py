@@ -209,6 +209,24 @@ class PaymentHistory:
         )
         return self.compute_features_with_history(self, payment)
 
+    def compute_customer_features(self, payment: ObservedPayment) -> Features:
+        """Compute features from all of the paying customer's accounts, in a history by party."""
+        payment = payment.between_parties()
+        if payment.payer_party is None or not payment.payer_party.linked:
+            return self.compute_features(payment)
+        payer_history = self.copy_history(payment.payer, payment, payment.payer_party.linked)
+        return self.compute_features_with_history(payer_history, payment)
+
+    def adopt_activities(self, source: "PaymentHistory", keys: tuple[bytes, ...]) -> None:
+        """Replace the histories of these parties, and their payers' totals, from `source`."""
+        for key, activity in source._activities.items():
+            if key.startswith(keys):
+                self._activities[key] = activity
+            elif pairs := {
+                payee: activity.pairs[payee] for payee in keys if payee in activity.pairs
+            }:
+                self._activities.setdefault(key, activity).pairs.update(pairs)
+
     def record_payment(self, payment: ObservedPayment) -> None:
         """Add a payment to the history. Payments must be added exactly once, in ledger order."""
         is_later_leg = payment.leg > 0 and payment.position == self.position

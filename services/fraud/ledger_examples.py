@@ -25,6 +25,7 @@ from tallystick.services.books.database.store.fraud_tables import NOTICES, SUPER
 from tallystick.services.books.queries.reserved_funds import review_case_condition
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
+from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import iter_payment_batches
 from tallystick.services.fraud.training_examples import Example
 
@@ -106,14 +107,14 @@ async def load_ledger_examples(
     reviewed_examples: list[Example] = []
     unreviewed_examples: deque[Example] = deque(maxlen=EXAMPLES_MAX)
     suspect_payer_days: set[tuple[bytes, int]] = set()
-    async for payments in iter_payment_batches(books, _BATCH_SIZE, settings):
-        for payment in payments:
+    async for payments in iter_payment_batches(books, _BATCH_SIZE, settings, with_parties=True):
+        for payment in map(ObservedPayment.between_parties, payments):
             if payment.result.is_new:
                 is_fraud = labels.is_fraud.get(payment.position)
                 example = Example(
                     payment.time_ms,
                     payment.payer,
-                    history.compute_features(payment),
+                    history.compute_customer_features(payment),
                     CONFIRMED_FRAUD_PATTERN if is_fraud else "",
                     is_fraud is not None,
                 )

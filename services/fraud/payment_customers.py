@@ -1,7 +1,8 @@
-"""Determines whom monitoring counts on each side of a payment (`payment_record.Party`).
+"""Determines whom models and rules count on each side of a payment (`payment_record.Party`).
 
 The result depends only on the ledger up to the payment, and on what the gateway recorded before
-it. The live service, a restarted one and a backtest therefore agree.
+it. The live service, a restarted one and a backtest therefore agree. `late_messages` handles a
+message that the gateway records afterwards.
 """
 
 from collections import defaultdict
@@ -59,6 +60,8 @@ class CustomerLookup:
         payee = self._describe_account(payment.payee, payment.payee_bank, position)
         row = self._rows.get((id_, payment.payer))
         if row and (row.asset, row.amount_minor) == (payment.asset, payment.amount_minor):
+            if row.has_erased_party:
+                payment = replace(payment, has_erased_party=True)
             is_pooled_payee = self._is_pooled(payment.payee, payment.payee_bank, position)
             if row.sender is None:
                 payer = self._describe_customer(row, payment.payer, position)
@@ -71,6 +74,10 @@ class CustomerLookup:
         if payer is None and payee is None:
             return payment
         return replace(payment, payer_party=payer, payee_party=payee)
+
+    def has_message(self, id_: bytes, payer: bytes) -> bool:
+        """Return whether the gateway has recorded a payment."""
+        return (id_, payer) in self._rows
 
     def exceeds_limit(self, id_: bytes, payer: bytes) -> bool:
         """Return whether the gateway wants a payment held because of a customer limit."""

@@ -47,7 +47,7 @@ class PaymentResult(IntEnum):
 
 
 class Party(Struct, frozen=True, array_like=True, gc=False):
-    """Whom monitoring rules count on one side of a payment, if not just its ledger account."""
+    """Whom models and rules count on one side of a payment, if not just its ledger account."""
 
     key: bytes
     """The ledger account or the person in whose history the payment is recorded."""
@@ -97,7 +97,9 @@ class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
     """The index in an instruction's legs, which share one position."""
     payer_party: Party | None = None
     payee_party: Party | None = None
-    """The model ignores both parties, so that its scores depend only on the ledger."""
+    has_erased_party: bool = False
+    missing_message: bytes = b""
+    """The payment's id, if it settled between banks with a message that the store lacks."""
 
     def between_parties(self) -> "ObservedPayment":
         """Return the payment with the keys and kinds of its parties in place of the accounts'."""

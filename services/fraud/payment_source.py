@@ -2,16 +2,18 @@
 This module never writes.
 """
 
-from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
 from sqlalchemy import ColumnElement, Select, bindparam, func, select
 
 from tallystick.network.proofs.governance_records import Limit
 from tallystick.network.proofs.outcome_checks import UNAUTHORISED
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
@@ -19,7 +21,7 @@ from tallystick.services.books.database.cursor import INDEX_BITS, last_block_pos
 from tallystick.services.books.database.markers import marker_condition
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard_access import is_foreign_bank
-from tallystick.services.books.database.tables import Tables
+from tallystick.services.books.database.tables import Tables, id_suffix
 from tallystick.services.books.database.unknown_entries import known_row_condition
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries.active_limits import make_limits_lookup
@@ -32,6 +34,7 @@ from tallystick.services.fraud.payment_record import (
     ObservedPayment,
     PaymentResult,
 )
+from tallystick.services.personal_data.person_keys import batched
 
 BEFORE_ALL: Final = -1
 """The position before the first payment."""
@@ -91,15 +94,47 @@ def fetch_payments_after(
         remaining = query.where(columns.position == rows[-1].position, columns.leg > rows[-1].leg)
         rows += snapshot.connection.execute(remaining.limit(None), limits)
     get_caps = _make_payment_limit_lookup(make_limits_lookup(snapshot))
-    payments, ids = [], []
+    payments = _build_payments(snapshot, rows, get_caps, with_parties)
+    end_position = last_position if len(rows) < payments_max else rows[-1].position
+    last_change_query = select(func.max(snapshot.tables.changes.c.position))
+    last_change_position = snapshot.connection.scalar(last_change_query) or 0
+    next_block_caps = get_caps(snapshot.as_of.height + 1)
+    return PaymentBatch(
+        payments,
+        end_position,
+        snapshot.as_of,
+        next_block_caps,
+        last_change_position,
+        tuple(gap.last for gap in snapshot.gaps),
+    )
+
+
+def fetch_payments_by_id(snapshot: ReadSnapshot, ids: Collection[bytes]) -> list[ObservedPayment]:
+    """Return at least all outcomes of the payments with these ids, with parties, in order."""
+    rows: list[Any] = []
+    for suffixes in batched(set(map(id_suffix, ids))):
+        has_id = snapshot.tables.payments.c.id_end.in_(suffixes)
+        rows += snapshot.connection.execute(_select_legs(snapshot.tables).where(has_id))
+    rows.sort(key=lambda row: (row.position, row.leg))
+    get_caps = _make_payment_limit_lookup(make_limits_lookup(snapshot))
+    return _build_payments(snapshot, rows, get_caps, with_parties=True)
+
+
+def _build_payments(
+    snapshot: ReadSnapshot,
+    rows: Sequence[Any],
+    get_caps: Callable[[int], Mapping[tuple[str, int], int]],
+    with_parties: bool,
+) -> list[ObservedPayment]:
+    payments, sources = [], []
     for row in rows:
         row_position, time_ms, payer_id, payee_id, code, amount, status, cause, *details = row
-        tier, bank, digest_end, payee_bank, payee_tier, leg, payment_id = details
+        tier, bank, digest_end, payee_bank, payee_tier, leg, *source = details
         result = _classify_outcome(status, cause)
         if result is not None:
             height = row_position >> INDEX_BITS
             limit = get_caps(height).get((code, tier), NO_LIMIT)
-            ids.append(payment_id)
+            sources.append(source)
             payments.append(
                 ObservedPayment(
                     row_position,
@@ -118,36 +153,38 @@ def fetch_payments_after(
                     leg=leg,
                 )
             )
-    if with_parties and payments:
-        payments = _add_parties(snapshot, payments, ids)
-    end_position = last_position if len(rows) < payments_max else rows[-1].position
-    last_change_query = select(func.max(snapshot.tables.changes.c.position))
-    last_change_position = snapshot.connection.scalar(last_change_query) or 0
-    next_block_caps = get_caps(snapshot.as_of.height + 1)
-    return PaymentBatch(
-        payments,
-        end_position,
-        snapshot.as_of,
-        next_block_caps,
-        last_change_position,
-        tuple(gap.last for gap in snapshot.gaps),
+    return (
+        list(_add_parties(snapshot, payments, sources)) if with_parties and payments else payments
     )
 
 
 def _add_parties(
-    snapshot: ReadSnapshot, payments: Sequence[ObservedPayment], ids: Sequence[bytes]
-) -> list[ObservedPayment]:
+    snapshot: ReadSnapshot, payments: Sequence[ObservedPayment], sources: Sequence[Sequence[bytes]]
+) -> Iterator[ObservedPayment]:
+    """`sources` has each payment's id and its commitment to a message."""
     accounts = {account for payment in payments for account in (payment.payer, payment.payee)}
-    lookup = CustomerLookup(snapshot, set(ids), accounts)
-    return [
-        lookup.add_parties(payment, payment_id, payment.position)
-        for payment, payment_id in zip(payments, ids, strict=True)
-    ]
+    lookup = CustomerLookup(snapshot, {id_ for id_, _ in sources}, accounts)
+    for payment, (id_, commitment) in zip(payments, sources, strict=True):
+        observed = lookup.add_parties(payment, id_, payment.position)
+        is_missing = (
+            commitment and not lookup.has_message(id_, payment.payer) and parse_uetr_id(id_)
+        )
+        if is_missing and payment.result.moves_money and payment.bank != payment.payee_bank:
+            observed = replace(observed, missing_message=id_)
+        yield observed
 
 
 @lru_cache(maxsize=2)
 def _select_payments(tables: Tables) -> Select[*tuple[Any, ...]]:
     """Build the query for `count` legs between the positions `after` and `until`, in order."""
+    columns = tables.payments.c
+    in_range = columns.position > bindparam("after"), columns.position <= bindparam("until")
+    query = _select_legs(tables).where(*in_range)
+    return query.order_by(columns.position, columns.leg).limit(bindparam("count"))
+
+
+@lru_cache(maxsize=2)
+def _select_legs(tables: Tables) -> Select[*tuple[Any, ...]]:
     payments, blocks, assets = tables.payments, tables.blocks, tables.assets
     payer, payee = tables.accounts.alias("payers"), tables.accounts.alias("payees")
     columns = payments.c
@@ -168,14 +205,13 @@ def _select_payments(tables: Tables) -> Select[*tuple[Any, ...]]:
             func.coalesce(_tier_at_payment(tables, payee.c.number, payee.c.tier), UNSPECIFIED),
             columns.leg,
             columns.id,
+            columns.request,
         )
         .join_from(payments, blocks, blocks.c.height == height_expression(columns.position))
         .join(payer, payer.c.number == columns.payer)
         .join(payee, payee.c.number == columns.payee)
         .join(assets, assets.c.number == columns.asset)
         .where(
-            columns.position > bindparam("after"),
-            columns.position <= bindparam("until"),
             columns.kind.not_in(_NOT_BY_PAYER),
             known_row_condition(payments),
             ~marker_condition(payments),
@@ -183,8 +219,6 @@ def _select_payments(tables: Tables) -> Select[*tuple[Any, ...]]:
             payer.c.participant.is_not(None),
             assets.c.exponent.is_not(None),
         )
-        .order_by(columns.position, columns.leg)
-        .limit(bindparam("count"))
     )
 
 

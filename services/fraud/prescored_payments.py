@@ -80,7 +80,7 @@ class InFlightPayments:
         else:
             # A payment that another instance assessed can be older than the history.
             payment = replace(payment, time_ms=max(payment.time_ms, self.history.time_ms))
-            features = self.history.compute_features(payment)
+            features = self.history.compute_customer_features(payment)
             if inspect is not None:
                 inspect(self.history, payment)
         in_flight.payments = [*in_flight.payments, payment][-RECENT_PAYMENTS_MAX:]

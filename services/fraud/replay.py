@@ -10,11 +10,18 @@ from pathlib import Path
 from typing import Final
 
 from msgspec import Struct
+from msgspec.structs import replace
+from sqlalchemy import func, select
 
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.network.wire.transactions import UnlinkCustomer
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.fraud_tables import LATE_MESSAGES
+from tallystick.services.books.queries.index_ranges import administrative_condition
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model
+from tallystick.services.fraud.payment_customers import LATEST
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import iter_payment_batches
 from tallystick.services.fraud.score_recorder import ScoreDigest, ScoredRange, read_scored_ranges
@@ -34,6 +41,8 @@ class FraudReplayResult(Struct, frozen=True):
     models: int
     differ: tuple[ScoredRange, ...]
     """The recorded ranges that the replay did not reproduce."""
+    unverifiable: tuple[ScoredRange, ...] = ()
+    """Further such ranges, whose input an erasure, an unlink or a late message has changed."""
 
 
 def make_model_loader(folder: Path) -> ModelLoader:
@@ -57,20 +66,35 @@ async def replay_scores(
             recorded_ranges.append(scored_range)
     settings = settings or SettingsLog()
     rescorer = _Rescorer(recorded_ranges, model_loader)
-    async for payments in iter_payment_batches(books, _BATCH_SIZE):
+    by_customer = any(scored_range.by_customer for scored_range in recorded_ranges)
+    changed_from = await books.run_query(_find_first_changed_position) if by_customer else LATEST
+    async for payments in iter_payment_batches(books, _BATCH_SIZE, with_parties=by_customer):
+        erased = (payment.position for payment in payments if payment.has_erased_party)
+        changed_from = min(changed_from, next(erased, LATEST))
         rescorer.rescore(list(map(settings.apply, payments)))
         if not rescorer.pending_ranges:
             break
-    mismatches = (
-        recorded_range
-        for recorded_range, replay_digest in zip(recorded_ranges, rescorer.digests, strict=True)
-        if recorded_range != replay_digest.to_range()
-    )
+    mismatches, unverifiable = list[ScoredRange](), list[ScoredRange]()
+    for recorded, digest in zip(recorded_ranges, rescorer.digests, strict=True):
+        if replace(recorded, by_customer=True) != digest.to_range():
+            has_changed = recorded.by_customer and recorded.until >= changed_from
+            (unverifiable if has_changed else mismatches).append(recorded)
     return FraudReplayResult(
         sum(scored_range.payments for scored_range in recorded_ranges),
         len({scored_range.model for scored_range in recorded_ranges}),
         tuple(mismatches),
+        tuple(unverifiable),
     )
+
+
+def _find_first_changed_position(snapshot: ReadSnapshot) -> int:
+    """Return from where late messages, or links that were removed, have changed the input."""
+    payments = snapshot.tables.payments.c
+    is_unlink = administrative_condition(snapshot), payments.kind == NUMBER_BY_KIND[UnlinkCustomer]
+    if snapshot.connection.scalar(select(func.count()).where(*is_unlink, payments.reason == 0)):
+        return 0
+    first_late = select(func.min(LATE_MESSAGES.c.position)).where(LATE_MESSAGES.c.is_monitored)
+    return snapshot.connection.scalar(first_late) or LATEST
 
 
 class _Rescorer:
@@ -88,6 +112,8 @@ class _Rescorer:
         """Score the next payments with the model that each recorded range used, and hash them."""
         while payments and self.pending_ranges:
             recorded_range, digest = self.pending_ranges[0]
+            if not recorded_range.by_customer:
+                self._scorer.by_account_until = recorded_range.until
             start = bisect_right(payments, recorded_range.after, key=_get_position)
             end = bisect_right(payments, recorded_range.until, key=_get_position)
             for payment in payments[:start]:

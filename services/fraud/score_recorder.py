@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 from msgspec import Struct
-from sqlalchemy import Connection, delete, func, insert, select, update
+from sqlalchemy import Connection, delete, func, insert, select, text, update
 
 from tallystick.common.time_units import HOUR_MS
 from tallystick.services.books.compliance.alerts.store import NewAlert, raise_alerts
@@ -28,6 +28,7 @@ from tallystick.services.books.database.store.fraud_tables import (
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.fraud.features import feature_values
 from tallystick.services.fraud.in_flight_store import delete_in_flight
+from tallystick.services.fraud.late_messages import expect_messages
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.payment_source import BEFORE_ALL
 from tallystick.services.fraud.scorer import ScoredPayment
@@ -63,6 +64,7 @@ class ScoredRange(Struct, frozen=True):
     model: bytes
     payments: int
     digest: bytes
+    by_customer: bool | None = None
 
 
 class ScoreDigest:
@@ -88,7 +90,9 @@ class ScoreDigest:
 
     def to_range(self) -> ScoredRange:
         """Return the range of payments scored so far, with the hash of their scores."""
-        return ScoredRange(self.after, self.until, self.model, self.payments, self._digest.digest())
+        return ScoredRange(
+            self.after, self.until, self.model, self.payments, self._digest.digest(), True
+        )
 
 
 class ResultBuffer:
@@ -109,6 +113,7 @@ class ResultBuffer:
         self.scored_ranges: dict[int, ScoredRange] = {}
         self.ordered: list[int] = []
         """The digest suffixes of the payments that are no longer in flight."""
+        self.without_message: list[ObservedPayment] = []
         self._unexplained: list[tuple[ObservedPayment, ScoredPayment]] = []
         self._high_threshold = high_threshold
         self._score_digest: ScoreDigest | None = None
@@ -136,7 +141,7 @@ class ResultBuffer:
         """
         is_high = scored.score >= self._high_threshold
         if payment.result is PaymentResult.PENDING or (
-            is_high and self._consume_hourly_quota(payment)
+            is_high and self._consume_hourly_quota(payment.between_parties())
         ):
             self._unexplained.append((payment, scored))
         return is_high
@@ -164,7 +169,7 @@ class ResultBuffer:
     def mark_written(self) -> None:
         """Clear the buffer after a successful `write`."""
         self.fraud_alerts, self.scored_ranges, self.written_until = [], {}, self.until
-        self.rule_alerts, self.ordered = [], []
+        self.rule_alerts, self.ordered, self.without_message = [], [], []
 
     def follow(self, recorded_until: int) -> None:
         """Discard the buffer if another instance has recorded all of it.
@@ -213,6 +218,7 @@ def write_results(
             # The alerts of a filled gap are behind the position up to which cases were opened.
             passed = update(HEADS).where(HEADS.c.model_position >= min(batch))
             connection.execute(passed.values(model_position=min(batch) - 1))
+    expect_messages(connection, buffer.without_message, now_ms)
     raise_alerts(connection, buffer.rule_alerts, buffer.vault)
     for scored_range in buffer.scored_ranges.values():
         connection.execute(delete(SCORED_RANGES).where(SCORED_RANGES.c.after == scored_range.after))
@@ -235,7 +241,6 @@ def read_scored_ranges(connection: Connection) -> list[ScoredRange]:
     """
     if not has_fraud_tables(connection):
         return []
-    return [
-        ScoredRange(*row)
-        for row in connection.execute(select(SCORED_RANGES).order_by(SCORED_RANGES.c.after))
-    ]
+    # A database that is not migrated yet lacks the last column.
+    query = select(text("*")).select_from(SCORED_RANGES).order_by(SCORED_RANGES.c.after)
+    return [ScoredRange(*row[: len(SCORED_RANGES.c)]) for row in connection.execute(query)]

@@ -95,7 +95,7 @@ class ScoreRequestHandler:
         self._attester = attester
         self._checker = BodyChecker(books.genesis)
         self._in_flight = InFlightPayments(scorer.history, attester.validity_ms)
-        self._in_flight_by_party = InFlightPayments(scorer.rule_history, attester.validity_ms)
+        self._rule_in_flight = InFlightPayments(scorer.history, attester.validity_ms)
         self._payers: dict[bytes, Payer] = {}
         self._new_payers: BoundedCache[bytes, int] = BoundedCache(limit=NEW_PAYERS_MAX)
         """The node's time at which a payer that the books lack was first seen."""
@@ -119,8 +119,9 @@ class ScoreRequestHandler:
         """Record that a payment was ordered, and return the score that was signed for it, if
         any.
         """
-        self._in_flight.mark_ordered(payment)
-        self._in_flight_by_party.mark_ordered(group_by_customer(payment).between_parties())
+        by_customer = group_by_customer(payment).between_parties()
+        self._in_flight.mark_ordered(by_customer)
+        self._rule_in_flight.mark_ordered(by_customer)
         return self._attester.get_signed_score(payment) if payment.result.is_new else None
 
     async def take_over(self, fence: Callable[[Connection], None]) -> None:
@@ -128,14 +129,14 @@ class ScoreRequestHandler:
         self._scorer.settings.advance(self._scorer.history.position)
         for batch in await self._store.take_over(fence):
             payments = [payment for _, payment, _ in batch]
-            accounts = await self._load_accounts(payments, True)
+            accounts = await self._load_accounts(payments)
             customers = await self._read_customers(payments)
             for digest, payment, time_ms in batch:
                 is_live = time_ms + self._attester.validity_ms >= self._scorer.history.time_ms
                 for leg in own_legs(payment) if is_live and payment.account in accounts else ():
                     observed = self._build_observed_payment(0, digest, leg, accounts, time_ms)
-                    self._in_flight.compute_features(observed)
-                    self._should_hold(observed, payment.id, customers)
+                    observed, _ = self._compute_features(observed, payment.id, customers)
+                    self._monitor.should_hold(observed, self._rule_in_flight)
 
     async def assess_held_payments(
         self,
@@ -148,7 +149,7 @@ class ScoreRequestHandler:
         chain, until_ms = chain_of(genesis_hash(self._books.genesis)), self._ledger_time_ms(now_ms)
         until_ms += self._attester.validity_ms
         payments = {TxDigest(item.digest): rebuild_payment(item, chain, until_ms) for item in held}
-        accounts = await self._load_accounts(payments.values(), True)
+        accounts = await self._load_accounts(payments.values())
         customers = await self._read_customers(payments.values())
         await self._store.add(payments, self._ledger_time_ms(now_ms))
         drafts = self._attest_payments(
@@ -189,7 +190,7 @@ class ScoreRequestHandler:
             return []
         payments = decode_payments(raw_transactions, assess)
         self._trace_assessment(payment.id for _, payment in payments)
-        account_info = await self._load_accounts([payment for _, payment in payments], assess)
+        account_info = await self._load_accounts([payment for _, payment in payments])
         local_payments = []
         for raw, payment in payments:
             if (payer := account_info.get(payment.account)) is None:
@@ -210,7 +211,6 @@ class ScoreRequestHandler:
         for start in range(0, len(local_payments), slice_size):
             verified = self._verify_payments(local_payments[start : start + slice_size])
             screening_results: Mapping[bytes, ScreeningResult] | None = None
-            customers: CustomerLookup | None = None
             if assess:
                 outages: set[bytes] = set()
                 verified, screening_results = await self._screen_or_defer(
@@ -224,6 +224,8 @@ class ScoreRequestHandler:
                     raws = {body.raw for body, _ in verified if body.digest in outages}
                     failed |= raws & required_payments
                     verified = [(body, item) for body, item in verified if body.raw not in failed]
+            else:
+                customers, _ = await self._load_customers(verified, {}, set())
             payments_by_digest = {body.digest: payment for body, payment in verified}
             required_digests = {
                 body.digest for body, _ in verified if body.raw in required_payments
@@ -247,12 +249,10 @@ class ScoreRequestHandler:
         """Record a span without a duration, because a hit takes longer than a clear result."""
         record_step("assess payment", lambda: load_traces(self._primary.database, ids))
 
-    async def _load_accounts(
-        self, payments: Iterable[Outgoing], with_counterparties: bool
-    ) -> Mapping[bytes, Payer]:
+    async def _load_accounts(self, payments: Iterable[Outgoing]) -> Mapping[bytes, Payer]:
         """Return at least those accounts of these payments that the books have."""
         account_info = self._payers
-        accounts = (collect_accounts(payment, with_counterparties) for payment in payments)
+        accounts = (collect_accounts(payment, True) for payment in payments)
         if missing := {item for group in accounts for item in group if item not in account_info}:
             self._indexed_ms, indexed_accounts = await self._books.run_query(
                 lambda snapshot: (snapshot.as_of.time_ms, fetch_payers(snapshot, missing))
@@ -401,10 +401,10 @@ class ScoreRequestHandler:
                 leg_payment = self._build_observed_payment(
                     len(digests), digest, leg, account_info, now_ms
                 )
-                features = self._in_flight.compute_features(leg_payment)
+                leg_payment, features = self._compute_features(leg_payment, payment.id, customers)
                 legs_with_features.append((leg_payment, features))
-                if screening_results is not None and self._should_hold(
-                    leg_payment, payment.id, customers
+                if screening_results is not None and self._monitor.should_hold(
+                    leg_payment, self._rule_in_flight
                 ):
                     held_digests.add(digest)
             digests.append(digest)
@@ -436,14 +436,15 @@ class ScoreRequestHandler:
                 attestations.append(self._attester.attest_score(digest, scored_payment))
         return attestations
 
-    def _should_hold(
+    def _compute_features(
         self, payment: ObservedPayment, payment_id: bytes, customers: CustomerLookup | None
-    ) -> bool:
-        if customers is not None and payment.bank in self._monitor.active:
+    ) -> tuple[ObservedPayment, Features]:
+        """Count a payment as in flight, and return it with its parties, and its features."""
+        if customers is not None:
             payment = customers.add_parties(payment, payment_id, LATEST)
             payment = self._scorer.settings.current.apply(payment)
-        self._in_flight_by_party.history = self._scorer.rule_history
-        return self._monitor.should_hold(payment, self._in_flight_by_party)
+        by_customer = group_by_customer(payment).between_parties()
+        return payment, self._in_flight.compute_features(by_customer)
 
     def _build_observed_payment(
         self,

@@ -52,8 +52,11 @@ class PaymentScorer:
 
     def __init__(self, model: TrainedTrees | None = None) -> None:
         self.history = PaymentHistory()
-        self._party_history: PaymentHistory | None = None
-        """The history by `Party`. None while it would equal the history by account."""
+        """The history by `Party`, in which each customer of a hub is separate."""
+        self._account_history: PaymentHistory | None = None
+        """The history by ledger account. None while it would equal `history`."""
+        self.by_account_until = -1
+        """The position up to which an earlier release scored by ledger account."""
         self.settings = SettingsLog()
         """The thresholds and kinds of customer, which callers apply to each payment first."""
         self.trees: defaultdict[int, OnlineTrees] = defaultdict(OnlineTrees)
@@ -67,11 +70,6 @@ class PaymentScorer:
         self.anomaly_rate = AnomalyRate()
         self.shadow_anomaly_rate = AnomalyRate()
         self._recent_features: deque[Features] = deque(maxlen=DRIFT_SAMPLE_SIZE)
-
-    @property
-    def rule_history(self) -> PaymentHistory:
-        """The history that monitoring rules read, in which each customer of a hub is separate."""
-        return self.history if self._party_history is None else self._party_history
 
     @property
     def digest(self) -> bytes:
@@ -122,13 +120,13 @@ class PaymentScorer:
         scored_payments: list[ScoredPayment] = []
         for payment in payments:
             if payment.result.is_new:
-                features = self.history.compute_features(payment)
+                features = self._compute_features(payment)
                 batch.append((payment, features))
                 if self.model is None:  # score before learning from the payment
                     scored_payments += self.score_batch([(payment, features)])
                 self.trees[payment.bank].learn(features, payment.time_ms)
             if inspect is not None:
-                inspect(self.rule_history, payment)
+                inspect(self.history, payment)
             self._record_payment(payment)
         if self.model is not None:
             scored_payments = self.score_batch(batch)
@@ -153,17 +151,23 @@ class PaymentScorer:
         if payment.result.is_new and (trees := self.trees[payment.bank]).should_learn(
             payment.time_ms
         ):
-            trees.learn(self.history.compute_features(payment), payment.time_ms)
+            trees.learn(self._compute_features(payment), payment.time_ms)
         self._record_payment(payment)
+
+    def _compute_features(self, payment: ObservedPayment) -> Features:
+        if payment.position > self.by_account_until:
+            return self.history.compute_customer_features(payment)
+        history = self.history if self._account_history is None else self._account_history
+        return history.compute_features(payment)
 
     def _record_payment(self, payment: ObservedPayment) -> None:
         by_party = payment.between_parties()
         has_other_keys = by_party.payer != payment.payer or by_party.payee != payment.payee
-        if has_other_keys and self._party_history is None:
-            self._party_history = PaymentHistory.from_dump(self.history.dump())
-        if self._party_history is not None:
-            self._party_history.record_payment(by_party)
-        self.history.record_payment(payment)
+        if has_other_keys and self._account_history is None:
+            self._account_history = PaymentHistory.from_dump(self.history.dump())
+        if self._account_history is not None:
+            self._account_history.record_payment(payment)
+        self.history.record_payment(by_party)
 
     def list_drifted_features(self) -> tuple[DriftedFeature, ...]:
         """Return the features whose recent distribution has drifted from the approved model's
@@ -180,8 +184,9 @@ class PaymentScorer:
         restart.
         """
         trees = {bank: model.dump() for bank, model in sorted(self.trees.items())}
-        by_party = () if self._party_history is None else (self._party_history.dump(),)
-        return msgspec.msgpack.encode((self.history.dump(), trees, *by_party))
+        if self._account_history is None:
+            return msgspec.msgpack.encode((self.history.dump(), trees))
+        return msgspec.msgpack.encode((self._account_history.dump(), trees, self.history.dump()))
 
     @classmethod
     def from_bytes(cls, data: bytes) -> "PaymentScorer":
@@ -195,9 +200,9 @@ class PaymentScorer:
         except msgspec.DecodeError as error:
             raise OperationalError(f"cannot decode the saved payment history ({error})") from None
         scorer = cls()
-        scorer.history = PaymentHistory.from_dump(history)
+        scorer.history = PaymentHistory.from_dump(party_history or history)
         if party_history is not None:
-            scorer._party_history = PaymentHistory.from_dump(party_history)
+            scorer._account_history = PaymentHistory.from_dump(history)
         scorer.trees.update(
             {bank: OnlineTrees.from_bytes(saved_model) for bank, saved_model in trees.items()}
         )

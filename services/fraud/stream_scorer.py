@@ -23,11 +23,16 @@ from tallystick.network.wire.genesis import genesis_hash
 from tallystick.server.http.readiness import DATABASE_UNAVAILABLE
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.fraud_tables import HEALTH_REPORT_INTERVAL_S, Health
+from tallystick.services.books.database.store.fraud_tables import (
+    HEALTH_REPORT_INTERVAL_S,
+    Health,
+    read_last_account_score,
+)
 from tallystick.services.db.changes import Topic
 from tallystick.services.db.leases import LeaseLost
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
+from tallystick.services.fraud.late_messages import LateMessageMonitor
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.payment_source import poll_payments
@@ -97,6 +102,7 @@ class ScoringStream:
         self._step_lock = asyncio.Lock()
         self._snapshot_due_s = time.monotonic() + SNAPSHOT_INTERVAL_S
         self._results = results
+        self._late_messages = LateMessageMonitor(books, scorer, self.monitor, results.vault)
         self._handler = handler
         self._screener = screener
         self._position = scorer.history.position
@@ -179,6 +185,8 @@ class ScoringStream:
         self.has_caught_up |= is_caught_up
         if self.is_recording and self._is_write_due():
             await self.write_results()
+        if self.is_recording and self.has_caught_up and self._late_messages.is_due:
+            await self.monitor_late_messages()
         if time.monotonic() >= self._snapshot_due_s:
             await self.save_snapshot()
         return is_caught_up
@@ -187,6 +195,7 @@ class ScoringStream:
         recorded_until = await self._primary.read(read_recorded_position)
         if self._settings is not None:
             await self._settings.synchronize(self._primary)
+        self.scorer.by_account_until = await self._primary.read(read_last_account_score)
         self._results.follow(recorded_until)
 
     async def process_next_batch(self) -> bool:
@@ -226,6 +235,10 @@ class ScoringStream:
         lag_ms = batch.as_of.time_ms - self.scorer.history.time_ms
         self.progress.lag_ms = 0 if is_caught_up else lag_ms
         return is_caught_up
+
+    async def monitor_late_messages(self) -> None:
+        """Apply the rules to payments whose messages have arrived since they were scored."""
+        self.progress.rule_alerts += await self._late_messages.run_round(self._fence)
 
     async def write_results(self) -> None:
         """Write pending results and the service's health to the database. If that fails, raise
@@ -275,6 +288,8 @@ class ScoringStream:
                 (result.payment.position, result.payment.leg): result for result in scores
             }
             for payment in new_payments:
+                if payment.missing_message:
+                    self._results.without_message.append(payment)
                 signed_score = (
                     None if self._handler is None else self._handler.mark_ordered(payment)
                 )

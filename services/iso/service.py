@@ -87,6 +87,7 @@ from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import NotificationOutbox
 from tallystick.services.iso.screening.screener import MessageScreening, start_screening
+from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.iso.token_file import TokenFile
@@ -181,6 +182,7 @@ async def _assemble_gateway(
     books, bank, writer = reporter.books, reporter.bank, reporter.by
     database = books.database
     outbox = Outbox(database, unix_ms, config.folder if config.deliver_to == "folder" else None)
+    await database.write_durably(store_limits, vault, config.limits)
     screening = await start_screening(database, vault, bank, config.hold_back_hits)
     await (witness := RestoreWitness(database, vault, config.folder / ".witness")).start()
     interbank = None

@@ -48,9 +48,11 @@ ENTRY_FIELDS: Final = (
     "leg",
     "side",
     "reserved_change_minor",
+    "customer",
 )
 """The fields of a history entry that an event carries, in order. An event is immutable, so it omits
-`advice` and `reference`, which can change later.
+`advice` and `reference`, which can change later. `customer` never changes its value, but is absent
+before its message arrives and after an erasure.
 """
 
 

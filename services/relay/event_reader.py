@@ -32,6 +32,7 @@ from tallystick.services.books.database.markers import is_marker_row
 from tallystick.services.books.database.network_check import check_network
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.shard_access import check_bank_on_shard
+from tallystick.services.books.database.store.customer_payments import load_hub_customers
 from tallystick.services.books.database.unknown_entries import (
     STATUS_NAMES,
     UnknownStatus,
@@ -294,6 +295,22 @@ def _build_events(
             paid_minor = -amount if status_number == Status.SETTLED else 0
             entry = replace(entry, **detail.fields(moved_minor, paid_minor))
         events.append(Event(entry, leg))
+    return (
+        _add_customers(snapshot, event_filter.participant, events)
+        if event_filter.for_bank
+        else events
+    )
+
+
+def _add_customers(snapshot: ReadSnapshot, bank: int | None, events: list[Event]) -> list[Event]:
+    """Set `customer` in the events of the payments of a bank's gateway."""
+    ids = (bytes.fromhex(event.entry.id) for event in events)
+    customers = load_hub_customers(snapshot.connection, bank, ids)
+    for index, event in enumerate(events if customers else ()):
+        entry = event.entry
+        payer = entry.other.account if entry.other and event.leg % 2 != PAYER else entry.account
+        if customer := customers.get((bytes.fromhex(entry.id), bytes.fromhex(payer))):
+            events[index] = Event(replace(entry, customer=customer.hex()), event.leg)
     return events
 
 

@@ -3,8 +3,8 @@ process on a test ledger.
 """
 
 import uuid
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 
 from msgspec import structs
@@ -35,22 +35,25 @@ from tallystick.services.fraud.profile_snapshot import load_state, save_state
 from tallystick.services.fraud.score_recorder import ResultBuffer, read_recorded_position
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.stream_scorer import ScoringStream
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
 from tallystick.services.iso.messages.customer_limits import CustomerLimit, LimitTable
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.payment.customer_check import CustomerCheck, OutgoingPayment
 from tallystick.services.iso.reports.message_lookup import instructed_amount
 from tallystick.services.iso.reports.message_source import GatewayMessages
-from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.customers import identify_customers
+from tallystick.services.iso.store.interbank_store import Key, NewMessage, Side, State
 from tallystick.services.iso.store.stored_messages import encrypt_messages
 from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger, make_test_genesis
+from tests.books.page_client import PagesHarness
 from tests.sim.crypto import derive_spend_key
 from tests.unit.network.iso20022 import samples
 from tests.unit.services.fraud.rule_files import parse_text
-from tests.unit.services.fraud.screening.screening_bank import screening_bank
+from tests.unit.services.fraud.screening.screening_bank import ScreeningBank, screening_bank
 
 OWN_AGENT = Agent("BANKDEFF", None, "DEBLZ", "37040044", None)
 ERIKA = "Erika Mustermann", "DE02120300000000202051"
@@ -129,6 +132,16 @@ class HubBank:
         self.limits = LimitTable(limits, "BANKDEFF")
         assert not self.limits.errors
 
+    async def connect(self, screening: ScreeningBank) -> None:
+        database = screening.database
+        self.screening, self.books, self.vault = screening, screening.books, screening.vault
+        self.database, self.height = database, len(self.ledger.blocks)
+        self.books.messages = GatewayMessages()
+        owner = {"number": 1, "bank": ALDER, "account": self.settlement.account}
+        statement = insert(GATEWAY).values(**owner, holder=b"", renewed_ms=0)
+        await database.write(lambda connection: connection.execute(statement).rowcount)
+        await self.restart_service(with_state=False)
+
     async def restart_service(self, with_state: bool = True) -> None:
         path, network = self.folder / "fraud.state", genesis_hash(self.ledger.genesis)
         path.unlink(missing_ok=True)
@@ -157,8 +170,8 @@ class HubBank:
         await self.database.write(add_customer_payments, list(unsaved.values()))
         return [verdicts[order.id].reason if order.id in verdicts else None for order in orders]
 
-    def make_payment(self, payer, amount_minor: int, id_=None, payee=None) -> bytes:
-        fields = {"creditor": (payee or self.birch).account, "priority": 0, "request": ZERO}
+    def make_payment(self, payer, amount_minor: int, id_=None, payee=None, request=ZERO) -> bytes:
+        fields = {"creditor": (payee or self.birch).account, "priority": 0, "request": request}
         return self.sign(Payment, payer, id_, asset="USD", amount_minor=amount_minor, **fields)
 
     async def pay(self, *payments: OutgoingPayment | bytes) -> list[Status]:
@@ -177,15 +190,32 @@ class HubBank:
         await self.catch_up()
         return [Status(outcome.status) for outcome in outcomes]
 
-    async def receive(self, debtor, creditor, amount: int) -> None:
+    async def receive(self, debtor, creditor, amount: int, payee=None) -> None:
         order = make_order(debtor, amount, creditor)
-        terms = "USD", order.amount.minor, self.ledger.now_ms
-        draft = CustomerPayment(order.id, self.birch.account, ALDER, BIRCH, *terms)
+        await self.store_incoming(order, payee)
+        await self.settle_incoming(order, payee)
+
+    async def store_incoming(self, order: OutgoingPayment, payee=None) -> None:
+        """Store a message from Birch and its customer, as the gateway's receiver does."""
+        message, terms, now_ms = order.message, ("USD", order.amount.minor), self.ledger.now_ms
+        draft = CustomerPayment(order.id, self.birch.account, ALDER, BIRCH, *terms, now_ms)
         ((row, _),) = await self.books.run_query(
-            identify_customers, self.vault, OWN_AGENT, [(draft, order.message)]
+            identify_customers, self.vault, OWN_AGENT, [(draft, message)]
         )
+        accounts = self.birch.account, (payee or self.settlement).account
+        announced = AnnouncedPayment(
+            order.id, *accounts, *terms, 1, ZERO, message.name, message.canonical, None
+        )
+        receipt = MessageAcknowledgement(now_ms, ZERO, bytes(64))
+        key = Key(Side.RECEIVED, BIRCH, order.id)
+        new = NewMessage(key, order.id, message.content, announced, receipt, None, State.ENDED)
+        rows = interbank_store.encrypt_messages(self.vault, [new], {})
+        await self.database.write(interbank_store.insert_rows, rows)
         await self.database.write(add_customer_payments, [row])
-        self.ledger.seal(self.make_payment(self.birch, terms[1], order.id, self.settlement))
+
+    async def settle_incoming(self, order: OutgoingPayment, payee=None) -> None:
+        terms = order.amount.minor, order.id, payee or self.settlement, order.id
+        self.ledger.seal(self.make_payment(self.birch, *terms))
         await self.catch_up()
 
     async def answer(self, order: OutgoingPayment, status: str) -> None:
@@ -219,11 +249,17 @@ async def open_hub_bank(
     bank = HubBank(folder)
     bank.set_up_ledger(if_missing)
     async with screening_bank(database, bank.ledger, folder) as screening:
-        bank.screening, bank.books, bank.vault = screening, screening.books, screening.vault
-        bank.database, bank.height = database, len(bank.ledger.blocks)
-        bank.books.messages = GatewayMessages()
-        owner = {"number": 1, "bank": ALDER, "account": bank.settlement.account}
-        statement = insert(GATEWAY).values(**owner, holder=b"", renewed_ms=0)
-        await database.write(lambda connection: connection.execute(statement).rowcount)
-        await bank.restart_service(with_state=False)
+        await bank.connect(screening)
+        yield bank
+
+
+@contextmanager
+def serve_hub_bank(folder: Path, url: str = "") -> Iterator[HubBank]:
+    """Yield the bank with its web pages in `harness`, which also runs the bank's coroutines."""
+    bank = HubBank(folder)
+    bank.set_up_ledger(HOLD)
+    with PagesHarness(folder, bank.ledger, url=url) as bank.harness:
+        bank.harness.run(
+            bank.connect(ScreeningBank(bank.ledger, bank.harness.books, bank.harness.vault))
+        )
         yield bank

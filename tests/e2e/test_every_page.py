@@ -284,6 +284,8 @@ def investigate(site: Site) -> None:
         user.tab.locator("form:has([value=clear_hit]) [name=text]").fill("Another birth date.")
         user.press("Clear", "blocked_amounts")
         user.press("Release the amount", "control_sign")
+        user.open("/customers", "customers")
+        user.open(user.find_link("/customers/"), "customer")
         user.open("/cases", "cases")
         assert user.download(user.find_link("/case-exports/"))
         user.fill(**{"new-account": bank.scenario.second.account.hex(), "new-reason": "A tip."})

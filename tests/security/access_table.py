@@ -329,6 +329,8 @@ PAGES = {
         "POST /waiting/{digest}/send",
     ),
     **for_routes(allow(OFFICERS), "GET /cases", "GET /case-exports/{table}"),
+    "GET /customers": allow(OFFICERS),
+    "GET /customers/{customer}": OWN_CASE,
     "POST /cases": allow(OFFICERS, 400),
     **for_routes(OWN_CASE, "GET /cases/{number}", "GET /cases/{number}/export"),
     "POST /cases/{number}": OWN_CASE | allow(OWN_OFFICERS, 400),

@@ -119,6 +119,7 @@ def _start_books_servers(folder: Path, stack: ExitStack) -> dict[str, RunningSer
         "digest": scenario.outcomes["waits"].digest.hex(),
         "commitment": "00" * 32,
         "number": "1",
+        "customer": scenario.outcomes["abroad"].account.hex(),
         "table": "alerts",
         "payee": "00" * 16,
         "name": "books.css",

@@ -198,7 +198,7 @@ def list_values(history: History, troubled: History) -> dict[str, Sequence[objec
         records += [f"queue/{bank}/USD", f"bank-limits/{bank}/USD", f"bank-role/{bank}/attester"]
         records += [f"waiting/{bank}/{digest}" for digest in digests]
     return {
-        **dict.fromkeys(("account", "counterparty", "other", "address"), accounts),
+        **dict.fromkeys(("account", "customer", "counterparty", "other", "address"), accounts),
         **dict.fromkeys(("digest", "request", "commitment", "approval", "batch"), digests),
         **dict.fromkeys(("height", "at", "from", "first_height"), heights),
         **dict.fromkeys(("to", "last_height"), heights[::-1]),
@@ -310,7 +310,11 @@ async def read_body(response: aiohttp.ClientResponse) -> bytes:
 def list_parameters(app, route: str) -> Sequence[str]:
     """Return the query parameters to vary. Pages declare none, and streams are slow to read."""
     if route in PAGES:
-        return ("q",) if route == "GET /search" else ("bank",) * route.startswith("GET")
+        return (
+            ("q",)
+            if route in ("GET /search", "GET /customers")
+            else ("bank",) * route.startswith("GET")
+        )
     declared = app[ROUTE_TABLE][tuple(route.split())]
     return () if route.endswith("/stream") else list(declared.query)
 

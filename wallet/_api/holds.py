@@ -203,17 +203,23 @@ class HoldsMixin(InstructionsMixin):
         else:
             until_ms = transaction.valid_until_ms
         reviewers = tuple(bytes.fromhex(decision.officer.account) for decision in case.decisions)
-        baseline = None
-        if case.usual is not None:
-            asset = outcome.legs[0].asset if outcome.legs else ""
-            baseline = PayerBaseline(
-                case.usual.payments,
-                case.usual.days,
-                Decimal(self.terms.text(int(case.usual.largest_minor), asset)),
-                Decimal(self.terms.text(int(case.usual.typical_minor), asset)),
-                case.usual.to_this_payee,
+        asset = outcome.legs[0].asset if outcome.legs else ""
+        baseline, customer_baseline = (
+            None
+            if usual is None
+            else PayerBaseline(
+                usual.payments,
+                usual.days,
+                Decimal(self.terms.text(int(usual.largest_minor), asset)),
+                Decimal(self.terms.text(int(usual.typical_minor), asset)),
+                usual.to_this_payee,
             )
-        activity = case.since_held
+            for usual in (case.usual, case.customer_usual)
+        )
+        activity, customer_activity = (
+            None if sent is None else tuple(map(to_payer_activity, sent))
+            for sent in (case.since_held, case.customer_since_held)
+        )
         return WaitingPayment(
             outcome=outcome,
             since_ms=outcome.receipt.block.header.time_ms,
@@ -221,7 +227,9 @@ class HoldsMixin(InstructionsMixin):
             reference=case.payment.reference or "",
             let_go_by=reviewers,
             usual=baseline,
-            since_held=None if activity is None else tuple(map(to_payer_activity, activity)),
+            since_held=activity,
+            customer_usual=customer_baseline,
+            customer_since_held=customer_activity,
         )
 
     async def release(

@@ -193,6 +193,8 @@ class Entry:
     """
     has_sibling_legs: bool = field(default=False, compare=False, repr=False)
     """Whether the account has further entries for other legs of this payment."""
+    customer: str = field(default="", compare=False)
+    """The books service's id for your payment hub's customer, or empty. No receipt proves it."""
 
     __repr__ = format_repr
 
@@ -311,6 +313,7 @@ def line_to_entry(line: LineAnswer, receipt: Receipt | None = None) -> Entry:
         leg=line.leg or 0,
         side=line.side or "",
         is_marker=bool(line.is_marker),
+        customer=line.customer or "",
     )
     return entry if line.cursor is UNSET else with_leg_cursor(entry)
 

@@ -57,6 +57,8 @@ class CaseAnswer(Struct, frozen=True):
     decisions: tuple[RuledAnswer, ...] = ()
     usual: UsualAnswer | None = None
     since_held: tuple[ActivityResponse, ...] | None = None
+    customer_usual: UsualAnswer | None = None
+    customer_since_held: tuple[ActivityResponse, ...] | None = None
 
 
 class CasesResponse(Struct, frozen=True):
@@ -134,6 +136,12 @@ class WaitingPayment:
     usual: PayerBaseline | None
     since_held: tuple[PayerActivity, ...] | None = None
     """The payer's later payments, by asset; None if the books service does not report them."""
+    customer_usual: PayerBaseline | None = None
+    """Like `usual`, but for the paying customer and their creditor instead of two ledger accounts,
+    which many customers may share. None if the customer is unknown.
+    """
+    customer_since_held: tuple[PayerActivity, ...] | None = None
+    """Like `since_held`, but for the paying customer and their creditor."""
 
     __repr__ = format_repr
 

@@ -149,15 +149,21 @@ class Case(Struct, frozen=True, kw_only=True):
     decisions: list[Ruled]
     """Reviewers' decisions, oldest first. Visible to the payer's bank and supervisors."""
     usual: Usual | None
-    """The payer's usual activity. Visible to the payer's bank and supervisors while the payment is
-    held.
+    """The paying account's usual activity. Visible to the payer's bank and supervisors while the
+    payment is held.
     """
     since_held: list[PayerActivity] | None
-    """The payer's activity since the hold. Visible to the payer's bank and supervisors while the
-    payment is held.
+    """The paying account's activity since the hold. Visible to the payer's bank and supervisors
+    while the payment is held.
     """
     legs: list[Payment] | UnsetType = UNSET
     """For an instruction, all of its legs."""
+    customer_usual: Usual | None = None
+    """Like `usual`, but for the paying customer and their creditor instead of two ledger accounts.
+    Null if the bank pays for itself, or the customer is unknown to you.
+    """
+    customer_since_held: list[PayerActivity] | None = None
+    """Like `since_held`, but for the paying customer and their creditor."""
 
 
 class Cases(Struct, frozen=True, kw_only=True):

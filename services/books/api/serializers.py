@@ -155,6 +155,7 @@ def _outcome_fields(entry: view_models.Line | view_models.IndexedPayment) -> dic
         "refunds": format_position(entry.refunds),
         "findings": serialize_findings(entry.findings, entry.limit_findings),
         "is_marker": entry.is_marker or UNSET,
+        "customer": entry.customer.hex() if entry.customer else UNSET,
     }
 
 

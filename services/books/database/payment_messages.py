@@ -7,7 +7,7 @@ The gateway shares the bank's store and owns the format of its messages, so it i
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
-from typing import NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from sqlalchemy import Connection
 
@@ -110,6 +110,18 @@ class RecallEvent(NamedTuple):
     detail: str = ""
 
 
+class LimitUse(NamedTuple):
+    """What a customer has sent in 24 hours, and their row of `CUSTOMER_LIMITS`."""
+
+    used_minor: int
+    """In the ledger's minor units. The limits are in those of ISO 4217."""
+    person: bytes
+    asset: str
+    per_payment: int | None
+    per_day: int | None
+    action: str
+
+
 class MessageSource(Protocol):
     """Reads a bank's payment messages. Results are empty unless the store belongs to `bank`."""
 
@@ -134,6 +146,17 @@ class MessageSource(Protocol):
         self, connection: Connection, vault: Vault, bank: int, payment: MessageKey
     ) -> Sequence[RecallEvent]:
         """Return the recalls of a payment that has a `MessageProgress`, and their answers."""
+        ...
+
+    def read_limits(
+        self,
+        snapshot: Any,
+        bank: int,
+        people: Sequence[bytes],
+        accounts: Sequence[bytes],
+        now_ms: int,
+    ) -> Sequence[LimitUse]:
+        """Return a customer's limits in each asset. The first of `people` that has any decides."""
         ...
 
     def search(

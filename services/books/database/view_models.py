@@ -147,6 +147,8 @@ class Line(_GatewayDetails):
     """Whether the account has further lines at this position, for other legs."""
     decline: BankDecline | None = None
     """For a DECLINED payment, the bank whose status prevented it, if any."""
+    customer: bytes | None = None
+    """The id of the payment hub's customer who pays or is paid, for the staff of their bank."""
 
     @property
     def cursor(self) -> Cursor:
@@ -203,6 +205,8 @@ class IndexedPayment(_GatewayDetails):
     """For a DECLINED payment, the bank whose status prevented it, if any."""
     later_status: LaterStatus | None = None
     """Set only where it was requested (`current_payments.attach_later_statuses`)."""
+    customer: bytes | None = None
+    """The id of the payment hub's customer who pays or is paid, for the staff of their bank."""
 
     @property
     def debtor_name(self) -> str:
@@ -585,6 +589,9 @@ class Case:
     """For reviewers and supervisors, while the payment is held."""
     legs: tuple[IndexedPayment, ...] = ()
     """For an instruction, all of its legs. `payment` is the first."""
+    customer_usual: TypicalActivity | None = None
+    customer_since_held: tuple[PayerActivity, ...] | None = None
+    """Like `usual` and `since_held`, for the paying customer if the viewer knows them."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,6 +17,7 @@ from aiohttp import web
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals
+from tallystick.services.books.compliance.cases.customer_queries import search_customers
 from tallystick.services.books.database.cursor import LedgerPosition, parse_position
 from tallystick.services.books.database.markers import MarkerFilter
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -99,11 +100,19 @@ async def show_search_page(page_request: PageRequest) -> web.StreamResponse:
     results = await page_request.run_query(search_payments, text, cursor, day)
     if not results.groups:
         results = await page_request.run_query(_add_partial_matches, results, text, partial_cursor)
+    customers = []
+    with suppress(Refused):  # only an officer can open a customer's page
+        officer = page_request.require_officer()
+        customers = await page_request.run_query(
+            lambda snapshot, _: search_customers(snapshot, officer, text)
+        )
     groups = results.groups
     has_single_match = len(groups) == 1 and len(groups[0].payments) == 1
-    if has_single_match and results.searched_to is None:
+    if has_single_match and results.searched_to is None and not customers:
         return redirect(f"/payments/{groups[0].payments[0].place}")
-    return page_request.render_page("search.html", results.as_of, sought=text, found=results)
+    return page_request.render_page(
+        "search.html", results.as_of, sought=text, found=results, customers=customers
+    )
 
 
 def _find_direct_url(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> str | None:

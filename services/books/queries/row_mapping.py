@@ -14,6 +14,7 @@ from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.markers import is_marker_row
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
+from tallystick.services.books.database.store.customer_payments import load_hub_customers
 from tallystick.services.books.database.unknown_entries import (
     UnknownStatus,
     decode_known_findings,
@@ -123,6 +124,7 @@ def build_history_lines(
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
     leg_counts = _count_legs(snapshot, rows)
     declines = _find_banks_causing_declines(snapshot, rows, parties_by_number)
+    customers = _find_hub_customers(snapshot, viewer, rows)
     lines = []
     for row in rows:
         visible_details = get_visible_details(
@@ -161,11 +163,19 @@ def build_history_lines(
                 side=row.side,
                 shares_place=leg_counts[row.position, row.account] > 1,
                 decline=declines.get((row.position, row.leg)),
+                customer=customers.get((row.id, parties_by_number[row.payer].account)),
             )
         )
     if not snapshot.includes_payee_names:
         return tuple(lines)
     return attach_gateway_messages(snapshot, viewer, lines)
+
+
+def _find_hub_customers(
+    snapshot: ReadSnapshot, viewer: Viewer, rows: Sequence[AnyRow]
+) -> Mapping[tuple[bytes, bytes], bytes]:
+    bank = None if snapshot.messages is None else viewer.staff_bank
+    return load_hub_customers(snapshot.connection, bank, (row.id for row in rows))
 
 
 def _count_legs(snapshot: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple[int, int]]:
@@ -202,6 +212,7 @@ def build_payments(
     refunds = find_refund_originals(snapshot, rows)
     hold_outcomes = fetch_hold_outcomes(snapshot, rows)
     declines = _find_banks_causing_declines(snapshot, rows, parties_by_number)
+    customers = _find_hub_customers(snapshot, viewer, rows)
     payments: dict[tuple[int, int], IndexedPayment] = {}
     for row in rows:
         payer = parties_by_number[row.payer]
@@ -230,6 +241,7 @@ def build_payments(
             leg=row.leg,
             is_marker=is_marker_row(row.kind, row.payer, row.payee, row.request),
             decline=declines.get((row.position, row.leg)),
+            customer=customers.get((row.id, payer.account)),
         )
     visible_payments = tuple(
         payment

@@ -45,6 +45,8 @@ COLUMNS: Final = (
     Column("received", "Received", 18),
     Column("paid", "Paid", 18),
     Column("reserved_change", "Reserved funds change", 22),
+    Column("debtor", "Debtor", 28),
+    Column("creditor", "Creditor", 28),
 )
 """Statement columns. Height and index are separate, because spreadsheets read `12-5` as a date.
 Programs depend on these names; add new columns at the end.
@@ -163,6 +165,8 @@ def _build_payment_row(line: Line) -> Row:
         received=Amount(max(0, line.paid_minor), exponent),
         paid=Amount(max(0, -line.paid_minor), exponent),
         reserved_change=Amount(line.paid_minor - line.moved_minor, exponent),
+        debtor=line.message.debtor.name if line.message else None,
+        creditor=line.message.creditor.name if line.message else None,
     )
 
 

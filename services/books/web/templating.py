@@ -270,7 +270,7 @@ def navigation_tabs(identity: Identity) -> tuple[Tab, ...]:
     else:
         tabs = [Tab("/", "Account")]
     if viewer.can_see_compliance(ComplianceDetail.CASES, compliance=identity.compliance):
-        tabs.insert(2, Tab("/cases", "Cases"))  # after Compliance
+        tabs[2:2] = Tab("/cases", "Cases"), Tab("/customers", "Customers")  # after Compliance
     tabs += [Tab("/payments", "Payments"), Tab("/pending", "Pending")]
     if viewer.staff_bank is not None or (viewer.is_customer and identity.token):
         tabs.append(Tab("/approvals", "Approvals"))

@@ -13,39 +13,31 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 import structlog
-from sqlalchemy import ColumnElement, Connection, func, or_, select
+from sqlalchemy import Connection, select
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.contracts.aml.measures.assessments import MONITORING, SCREENING
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.iso20022.xml_element import Amount
-from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.compliance.restrictions import find_customer
-from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.customer_payments import (
-    CUSTOMER_PAYMENTS,
     CustomerPayment,
     add_customer_payments,
     load_customer_payments,
 )
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.index_ranges import (
-    entry_join_condition,
-    payer_entry_condition,
-)
 from tallystick.services.books.queries.limit_rows import list_active_limit_sets
-from tallystick.services.books.queries.periods import find_height_at
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.iso.messages.customer_limits import Limit, LimitTable
 from tallystick.services.iso.messages.payment_status import (
-    REJECTED,
     Verdict,
     gateway_rejection_status,
 )
 from tallystick.services.iso.store.customers import identify_customers
-from tallystick.services.iso.store.tables import ANSWERS, GATEWAY, MESSAGES
+from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
+from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
@@ -56,7 +48,6 @@ OVER_LIMIT: Final = gateway_rejection_status(
 """It states neither the limit nor the customer's total."""
 _HOLD_ACTION: Final = 2
 """The weakest `LimitRow.action` that stops a payment."""
-_HALF: Final = 2**32
 
 log = structlog.get_logger("iso")
 
@@ -170,7 +161,7 @@ class CustomerCheck:
             limit = None if row.person is None else self.limits.find(row.asset, marks)
             key = accounts, row.asset
             if accounts and limit and limit.per_day is not None and key not in ledger_totals:
-                ledger_totals[key] = _sum_ledger_payments(snapshot, *key, now_ms - DAY_MS)
+                ledger_totals[key] = sum_ledger_payments(snapshot, *key, now_ms - DAY_MS)
             ledger_minor = ledger_totals.get(key, 0)
             candidates.append(_Candidate(row, limit, payment.exponent, accounts, ledger_minor))
         return candidates
@@ -225,51 +216,11 @@ def _sum_open_and_settled(
     connection: Connection, candidates: Sequence[_Candidate]
 ) -> Counter[tuple[bytes | None, bytes | None, str]]:
     """Return these customers' totals in the last 24 hours, by person, ledger account and asset."""
-    columns = CUSTOMER_PAYMENTS.c
-    is_rejected = select(ANSWERS.c.id).where(
-        ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == REJECTED
-    )
-    # A message that has moved on to another attempt no longer has the earlier attempt's id.
-    message = select(MESSAGES.c.key).where(MESSAGES.c.key == columns.id, ~is_rejected.exists())
-    groups = columns.person, columns.account, columns.asset
-    query = (
-        select(*groups, *_sum_in_halves(columns.amount_minor))
-        .where(message.exists())
-        .where(columns.sender.is_(None), func.coalesce(columns.limit_action, "") != "reject")
-        .where(columns.time_ms > candidates[0].payment.time_ms - DAY_MS)
-        .group_by(*groups)
-    )
     totals = Counter[tuple[bytes | None, bytes | None, str]]()
     for batch in batched(candidates):
         people = {candidate.payment.person for candidate in batch}
         accounts = {account for candidate in batch for account in candidate.accounts}
-        is_customer = or_(columns.person.in_(people), columns.account.in_(accounts))
-        for person, account, asset, high, low in connection.execute(query.where(is_customer)):
-            totals[person, account, asset] = int(high) * _HALF + int(low)
+        since_ms = candidates[0].payment.time_ms - DAY_MS
+        for key, total in sum_hub_payments(connection, people, accounts, since_ms).items():
+            totals[key] = total
     return totals
-
-
-def _sum_ledger_payments(
-    snapshot: ReadSnapshot, accounts: Sequence[bytes], asset: str, since_ms: int
-) -> int:
-    """Return what a customer's ledger accounts have paid to others since a time."""
-    tables = snapshot.tables
-    entries, payments = tables.entries.c, tables.payments.c
-    own = select(tables.accounts.c.number).where(tables.accounts.c.account.in_(accounts))
-    numbers = snapshot.connection.scalars(own).all()
-    asset_number = select(tables.assets.c.number).where(tables.assets.c.code == asset)
-    query = (
-        select(*_sum_in_halves(payments.amount_minor))
-        .select_from(tables.entries.join(tables.payments, entry_join_condition(snapshot)))
-        .where(entries.account.in_(numbers), entries.asset == asset_number.scalar_subquery())
-        .where(entries.position >= first_block_position(find_height_at(snapshot, since_ms) + 1))
-        .where(payer_entry_condition(snapshot), payments.status == int(Status.SETTLED))
-        .where(payments.payee.not_in(numbers))
-    )
-    high, low = snapshot.connection.execute(query).one()
-    return int(high or 0) * _HALF + int(low or 0)
-
-
-def _sum_in_halves(amount: ColumnElement[int]) -> tuple[ColumnElement[int], ColumnElement[int]]:
-    """Return the sums of the high and the low 32 bits, because SQLite's sum fails at 2**63."""
-    return func.sum(amount // _HALF), func.sum(amount % _HALF)

@@ -1,16 +1,18 @@
 """Gives the books service's pages and API access to the gateway's stored payment messages."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from sqlalchemy import ColumnElement, Connection, Table, or_, select
 
+from tallystick.common.time_units import DAY_MS
 from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import Status, parse_status
 from tallystick.network.iso20022.values import Account, Agent, Party
 from tallystick.services.books.database.payment_messages import (
+    LimitUse,
     MessageKey,
     MessageMatch,
     MessageParty,
@@ -18,6 +20,8 @@ from tallystick.services.books.database.payment_messages import (
     PaymentKey,
     PaymentMessage,
 )
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.customer_payments import CUSTOMER_LIMITS
 from tallystick.services.iso.messages.data_subjects import bank_identifier
 from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.iso.reports.message_lookup import StoredMessages, instructed_amount
@@ -27,6 +31,7 @@ from tallystick.services.iso.reports.report_entries import ReportedPayment
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import decode_key
 from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
 from tallystick.services.iso.store.search_tokens import (
     SearchTokens,
     compute_text_tokens,
@@ -77,6 +82,29 @@ class GatewayMessages:
         if gateway is None or gateway.bank != bank:
             return {}
         return read_message_progress(connection, bank, gateway.account, payments)
+
+    def read_limits(
+        self,
+        snapshot: ReadSnapshot,
+        bank: int,
+        people: Sequence[bytes],
+        accounts: Sequence[bytes],
+        now_ms: int,
+    ) -> Sequence[LimitUse]:
+        """Return a customer's limits in each asset. The first of `people` that has any decides."""
+        connection, since_ms, keys = snapshot.connection, now_ms - DAY_MS, [*people, b""]
+        rows = connection.execute(select(CUSTOMER_LIMITS).where(CUSTOMER_LIMITS.c.person.in_(keys)))
+        limits = {row.asset: row for row in sorted(rows, key=lambda row: -keys.index(row.person))}
+        if not limits or (gateway := owner(connection)) is None or gateway.bank != bank:
+            return ()
+        used = {
+            asset: sum_ledger_payments(snapshot, accounts, asset, since_ms)
+            for asset in limits
+            if accounts
+        }
+        for (*_, asset), total in sum_hub_payments(connection, people, accounts, since_ms).items():
+            used[asset] = used.get(asset, 0) + total
+        return [LimitUse(used.get(asset, 0), *limits[asset]) for asset in sorted(limits)]
 
     def search(
         self, connection: Connection, vault: Vault, bank: int, text: str

@@ -74,6 +74,7 @@ def test_held_payment_output_shows_fraud_score(
         "payment": None,
         "usual": None,
         "since_held": None,
+        "customer_usual": None,
         "reference": "",
         "let_go_by": (),
         "since_ms": 0,

@@ -31,13 +31,15 @@ ALERTS: Final = Table(
     Column("person", LargeBinary),
     Column("details", LargeBinary, nullable=False),
     Column("case_number", Number),
+    Column("customer", LargeBinary),
     sqlite_autoincrement=True,
 )
 """One row per alert.
 
 `key` is the hash of the bank, the source and the source's idempotency key. `details` is an
 `AlertDetails` as JSON, encrypted with the key of `person` if that is set. `case_number` is NULL
-until the alert is filed in a case, and is the only column that is ever updated.
+until the alert is filed in a case. Filing also sets `customer` to the payment hub's customer in the
+alert's payment, or to empty bytes.
 """
 Index("compliance_alerts_key", ALERTS.c.key, unique=True)
 Index("compliance_alerts_case", ALERTS.c.case_number, ALERTS.c.number)
@@ -45,3 +47,4 @@ Index("compliance_alerts_bank", ALERTS.c.bank, ALERTS.c.raised_ms)
 Index("compliance_alerts_account", ALERTS.c.account)
 Index("compliance_alerts_person", ALERTS.c.person)
 Index("compliance_alerts_source", ALERTS.c.source, ALERTS.c.position)
+Index("compliance_alerts_customer", ALERTS.c.customer)

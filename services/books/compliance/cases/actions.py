@@ -17,7 +17,6 @@ from tallystick.services.books.compliance.cases import hit_decisions, payment_de
 from tallystick.services.books.compliance.cases.filing import DEADLINE_MS, find_open_case
 from tallystick.services.books.compliance.cases.queries import (
     UNASSIGNED,
-    list_customer_accounts,
     require_case,
 )
 from tallystick.services.books.compliance.cases.store import (
@@ -33,6 +32,7 @@ from tallystick.services.books.database.store.access_log import lock_access_log_
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
 from tallystick.services.books.database.store.encryption import lookup_account_owners
 from tallystick.services.books.database.visibility import Officer
+from tallystick.services.books.queries.customers import list_customer_accounts
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.personal_data.authors import SUBJECT_MAX, pseudonymize_subject
 from tallystick.services.personal_data.vault import Vault

@@ -22,6 +22,15 @@ class CaseAlertCount(Struct, frozen=True, kw_only=True):
     alerts: int
 
 
+class CaseCustomer(Struct, frozen=True, kw_only=True):
+    """One of your bank's customers."""
+
+    id: Hex
+    """Their ledger account, or the `customer` of their payments through the gateway."""
+    name: str
+    """For a ledger account, only exports include the name."""
+
+
 class CaseSummary(Struct, frozen=True, kw_only=True):
     """The current state of a compliance case."""
 
@@ -43,6 +52,8 @@ class CaseSummary(Struct, frozen=True, kw_only=True):
     """The customer's name, for a payment hub customer without a ledger account. Exports include the
     name of any customer, if the bank knows it.
     """
+    customers: list[CaseCustomer] = []
+    """Your own customers in the case. Several may have paid one listed party."""
 
 
 class PageOfCaseSummaries(Struct, frozen=True, kw_only=True):
@@ -170,6 +181,8 @@ class CaseCounterparty(Struct, frozen=True, kw_only=True):
     total_minor: Minor
     payments: int
     has_alert: bool
+    name: str | UnsetType = UNSET
+    """In an export's `customer_flows`, the debtor or creditor behind `account`."""
 
 
 class CaseAssetFlow(Struct, frozen=True, kw_only=True):
@@ -191,6 +204,8 @@ class CaseMoneyFlow(Struct, frozen=True, kw_only=True):
     is_partial: bool
     """Whether only the newest 5,000 entries were summed."""
     assets: list[CaseAssetFlow]
+    customer: Hex | UnsetType = UNSET
+    """In `customer_flows`, the customer's id."""
 
 
 class CaseFile(CaseSummary, frozen=True, kw_only=True):
@@ -205,6 +220,8 @@ class CaseFile(CaseSummary, frozen=True, kw_only=True):
     flow: CaseMoneyFlow
     as_of: AsOf
     stopped_payments: list[CaseStoppedPayment] = []
+    customer_flows: list[CaseMoneyFlow] = []
+    """The flows of the first three `customers` by counterparty. `flow` is by ledger account."""
     statements: list[str] | UnsetType = UNSET
     """If your bank requires signatures: the text to sign for each clearance, return and waiver."""
 

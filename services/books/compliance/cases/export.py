@@ -146,6 +146,9 @@ def _iter_summary_lines(
     yield ""
     if summary.name:
         yield f"{'Party:   ' if summary.screened_name else 'Customer:'} {summary.name}"
+    for customer in summary.customers:
+        if customer.name != summary.name:
+            yield f"Customer: {customer.name}, {customer.hub_account}"
     yield f"Status:   {OUTCOME_NAMES[summary.outcome] if summary.outcome else 'Open'}"
     yield f"Owner:    {summary.owner or 'Unassigned'}"
     yield f"Deadline: {_format_timestamp(summary.deadline_ms)}"

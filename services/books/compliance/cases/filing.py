@@ -24,7 +24,6 @@ from tallystick.services.books.compliance.alerts.store import (
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.compliance.cases.queries import (
     CASE_ALERTS_MAX,
-    list_customer_accounts,
 )
 from tallystick.services.books.compliance.cases.store import (
     CaseKey,
@@ -34,18 +33,23 @@ from tallystick.services.books.compliance.cases.store import (
     create_case,
 )
 from tallystick.services.books.compliance.fraud_alerts.queries import load_fraud_alerts_at
+from tallystick.services.books.compliance.screening.tables import STOPPED
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.case_tables import CASES, HEADS, OPERATOR
-from tallystick.services.books.database.store.customer_payments import load_customer_payments
+from tallystick.services.books.database.store.customer_payments import (
+    load_customer_payments,
+    load_hub_customers,
+)
 from tallystick.services.books.database.store.encryption import (
     BANK_PERSON_MARK,
     lookup_account_owners,
 )
-from tallystick.services.books.database.store.fraud_tables import NOTICES
+from tallystick.services.books.database.store.fraud_tables import NOTICES, read_last_account_score
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.books.queries.customers import list_customer_accounts
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -68,14 +72,16 @@ async def file_alerts(books: Books, now_ms: int, batches_max: int = 1_000) -> in
         model_alerts, last_position = await books.run_query(_read_new_fraud_score_alerts)
         if last_position is not None:
             await books.database.write_durably(
-                _store_fraud_score_alerts, model_alerts, last_position
+                _store_fraud_score_alerts, books.vault, model_alerts, last_position
             )
+        if hub_customers := await books.run_query(_find_hub_customers):
+            await books.database.write(_store_hub_customers, hub_customers)
         rows, customers, pooled_accounts = await books.run_query(_read_unfiled_alerts)
         if rows:
             filed_count += await books.database.write_durably(
                 _file_alert_batch, books.keys, rows, customers, pooled_accounts, now_ms
             )
-        elif last_position is None:
+        elif last_position is None and not hub_customers:
             break
     return filed_count
 
@@ -137,38 +143,66 @@ def _read_new_fraud_score_alerts(snapshot: ReadSnapshot) -> tuple[list[NewAlert]
         alerts_by_position = load_fraud_alerts_at(
             snapshot, Viewer("cases", participant=bank), positions
         )
-        # The score of a gateway's payment compares it with those of all the hub's customers.
         gateway_payments = load_customer_payments(
             snapshot.connection, {alert.payment.id for alert in alerts_by_position.values()}
         )
-        alerts += [
-            NewAlert(
-                source=AlertSource.MODEL,
-                bank=bank,
-                key=str(ledger_position),
-                title=MODEL_TITLE,
-                raised_ms=alert.payment.time_ms,
-                account=alert.payment.payer.account,
-                side=AlertSide.OUTGOING,
-                position=ledger_position.position,
-                details=AlertDetails(
-                    alert.reasons, (("As unusual as", f"1 in {alert.one_in:,} ordinary payments"),)
-                ),
+        last_account_score = read_last_account_score(snapshot.connection)
+        for place, alert in sorted(alerts_by_position.items()):
+            row = gateway_payments.get((alert.payment.id, alert.payment.payer.account))
+            # An earlier release compared a gateway's payment with those of all the hub's customers.
+            is_unattributed = row and (row.bank != bank or place.position <= last_account_score)
+            if alert.verdict is not None or is_unattributed:
+                continue
+            rarity = "As unusual as", f"1 in {alert.one_in:,} ordinary payments"
+            alerts.append(
+                NewAlert(
+                    source=AlertSource.MODEL,
+                    bank=bank,
+                    key=str(place),
+                    title=MODEL_TITLE,
+                    raised_ms=alert.payment.time_ms,
+                    account=row.account if row else alert.payment.payer.account,
+                    side=AlertSide.OUTGOING,
+                    position=place.position,
+                    details=AlertDetails(alert.reasons, (rarity,)),
+                    gateway_payment=row.key if row else None,
+                )
             )
-            for ledger_position, alert in sorted(alerts_by_position.items())
-            if alert.verdict is None
-            and (alert.payment.id, alert.payment.payer.account) not in gateway_payments
-        ]
     return alerts, rows[-1].position if rows else None
 
 
 def _store_fraud_score_alerts(
-    connection: Connection, alerts: Sequence[NewAlert], last_position: int
+    connection: Connection, vault: Vault | None, alerts: Sequence[NewAlert], last_position: int
 ) -> None:
     stored_position = lock_access_log_head(connection, OPERATOR).model_position
-    raise_alerts(connection, (alert for alert in alerts if (alert.position or 0) > stored_position))
+    raise_alerts(
+        connection, (alert for alert in alerts if (alert.position or 0) > stored_position), vault
+    )
     statement = update(HEADS).where(HEADS.c.institution == OPERATOR)
     connection.execute(statement.values(model_position=max(stored_position, last_position)))
+
+
+def _find_hub_customers(snapshot: ReadSnapshot) -> dict[int, bytes]:
+    """Return the `customer` column of the next alerts that lack it, by alert number."""
+    connection, payments = snapshot.connection, snapshot.tables.payments.c
+    is_indexed = func.coalesce(ALERTS.c.position, 0) <= snapshot.last_position
+    query = select(ALERTS).where(ALERTS.c.customer.is_(None), is_indexed).limit(BATCH_SIZE)
+    accounts, customers = snapshot.tables.accounts.c, {}
+    for alert in connection.execute(query).all():
+        key_query = select(STOPPED.c.payment, STOPPED.c.payer).filter_by(digest=alert.digest or b"")
+        if alert.position is not None:
+            key_query = select(payments.id, accounts.account).where(
+                payments.position == alert.position, accounts.number == payments.payer
+            )
+        payment_id, payer = connection.execute(key_query).first() or (b"", b"")
+        people = load_hub_customers(connection, alert.bank, [payment_id])
+        customers[alert.number] = people.get((payment_id, payer), b"")
+    return customers
+
+
+def _store_hub_customers(connection: Connection, customers: Mapping[int, bytes]) -> None:
+    for number, person in sorted(customers.items()):
+        connection.execute(update(ALERTS).filter_by(number=number).values(customer=person))
 
 
 def _read_unfiled_alerts(

@@ -221,7 +221,11 @@ async def _render_case_page(
         400 if error_message else 200,
         case=case,
         blocked=blocked_amounts,
-        diagrams=[(flow, build_flow_diagram(flow)) for flow in case.flow.assets],
+        diagrams=[
+            (customer.name, flow, build_flow_diagram(flow))
+            for customer, flows in case.customer_flows
+            for flow in flows.assets
+        ],
         titles={alert.id: alert.details.screened_name or alert.title for alert in case.alerts},
         events=EVENT_NAMES,
         officer=officer,

@@ -8,6 +8,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 
 from sqlalchemy import ColumnElement, Connection, Row, Select, func, or_, select, tuple_
@@ -44,6 +45,8 @@ from tallystick.services.books.compliance.cases.views import (
     CaseOutcome,
     CaseSummary,
     CustomerAccount,
+    MoneyFlow,
+    NamedCustomer,
 )
 from tallystick.services.books.compliance.holds.queries import load_final_outcomes, load_payments_at
 from tallystick.services.books.compliance.screening.hits import HitState, load_hits
@@ -53,6 +56,13 @@ from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Officer
 from tallystick.services.books.queries.account_history import read_balances
+from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.books.queries.customers import (
+    BankCustomer,
+    find_hub_name,
+    list_customer_accounts,
+    load_customer,
+)
 from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.books.queries.message_details import (
     attach_gateway_messages,
@@ -70,6 +80,8 @@ ACCOUNTS_MAX: Final = 100
 """Maximum number of a customer's accounts that a case shows."""
 RELATED_MAX: Final = 20
 """Maximum number of the customer's other cases, and of their alerts, that a case shows."""
+FLOWS_MAX: Final = 3
+"""Maximum number of customers whose money flow a case shows."""
 FLOW_LOOKBACK_MS: Final = 30 * 86_400_000
 """How long before the first alert the money flow begins."""
 UNASSIGNED: Final = "-"
@@ -96,21 +108,6 @@ class CaseQuery:
     """Exclusive upper bound on the time at which the case was opened."""
     cursor: str = ""
     limit: int = 50
-
-
-def list_customer_accounts(snapshot: ReadSnapshot, account: bytes) -> tuple[bytes, ...]:
-    """Return the given account and its customer's other accounts at the same bank."""
-    links = snapshot.tables.controls.customers.c
-    link_rows = snapshot.connection.execute(
-        select(links.bank, links.customer).filter_by(account=account)
-    )
-    if (link := link_rows.first()) is None:
-        return (account,)
-    linked_accounts = select(links.account).filter_by(bank=link.bank, customer=link.customer)
-    other_accounts = linked_accounts.where(links.account != account).order_by(
-        links.position, links.account
-    )
-    return account, *snapshot.connection.scalars(other_accounts)
 
 
 def list_cases(snapshot: ReadSnapshot, officer: Officer, query: CaseQuery, now_ms: int) -> CaseList:
@@ -161,17 +158,73 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
     )
     accounts = _list_case_accounts(snapshot, case, alerts)
     hits = build_hit_views(snapshot, key.bank, alerts)
-    same_customer = CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person
-    other_cases = connection.execute(
-        select(CASES)
-        .where(CASES.c.bank == key.bank, CASES.c.number != number, same_customer)
-        .order_by(CASES.c.number.desc())
-        .limit(RELATED_MAX)
-    ).all()
+    (summary,) = build_case_summaries(snapshot, officer, [case])
+    other_cases = _list_other_cases(snapshot, case, accounts, summary.customers)
     other_case_alerts = bank_alerts.where(
         ALERTS.c.case_number.in_([row.number for row in other_cases])
     )
     earlier_alert_rows = connection.execute(other_case_alerts.limit(RELATED_MAX)).all()
+    parties = [
+        party
+        for party in _load_parties(snapshot, officer, accounts).values()
+        if party.participant == officer.bank
+    ]
+    subject = BankCustomer(key.bank, tuple(party.account for party in parties), (case.person,))
+    flow, customer_flows = _compute_flows(snapshot, officer, summary, subject, alerts)
+    events = connection.execute(select_events().where(key.events()).order_by(CASE_EVENTS.c.number))
+    return CaseFile(
+        summary=summary,
+        accounts=tuple(
+            CustomerAccount(party, read_balances(snapshot, officer.viewer, party.account))
+            for party in parties
+        ),
+        alerts=tuple(alerts),
+        other_cases=build_case_summaries(snapshot, officer, other_cases),
+        earlier_alerts=build_alert_views(snapshot, officer, earlier_alert_rows),
+        history=build_event_views(snapshot, events.all()),
+        flow=flow,
+        customer_flows=customer_flows,
+        as_of=snapshot.as_of,
+        hits=hits,
+        ledger_events=list_ledger_events(snapshot, key.bank, [hit.id for hit in hits]),
+        stopped_payments=build_payment_views(snapshot, key),
+    )
+
+
+def _list_other_cases(
+    snapshot: ReadSnapshot,
+    case: Row[Any],
+    accounts: Sequence[bytes],
+    customers: Sequence[NamedCustomer],
+) -> Sequence[Row[Any]]:
+    """Return the newest other cases about a case's party or its first customers."""
+    owners = [load_customer(snapshot, case.bank, named.id) for named in customers[:FLOWS_MAX]]
+    people = [person for owner in owners for person in owner.people]
+    alerted = select(ALERTS.c.case_number).where(
+        ALERTS.c.customer.in_(people), ALERTS.c.bank == case.bank
+    )
+    is_related = or_(
+        CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person,
+        CASES.c.account.in_([account for owner in owners for account in owner.accounts]),
+        CASES.c.person.in_(people),
+        CASES.c.number.in_(alerted),
+    )
+    query = select(CASES).where(
+        CASES.c.bank == case.bank, CASES.c.number != case.number, is_related
+    )
+    return snapshot.connection.execute(
+        query.order_by(CASES.c.number.desc()).limit(RELATED_MAX)
+    ).all()
+
+
+def _compute_flows(
+    snapshot: ReadSnapshot,
+    officer: Officer,
+    case: CaseSummary,
+    subject: BankCustomer,
+    alerts: Sequence[AlertView],
+) -> tuple[MoneyFlow, tuple[tuple[NamedCustomer, MoneyFlow], ...]]:
+    """Return the flow of a case's subject by ledger account, and its customers' flows."""
     started_ms = min([case.opened_ms, *(alert.raised_ms for alert in alerts)])
     period_ms = (
         max(0, started_ms - FLOW_LOOKBACK_MS),
@@ -183,26 +236,49 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
         for alert_payment in (alert.payment, alert.ended)
         if alert_payment
     }
-    events = connection.execute(select_events().where(key.events()).order_by(CASE_EVENTS.c.number))
-    return CaseFile(
-        summary=build_case_summaries(snapshot, officer, [case])[0],
-        accounts=tuple(
-            CustomerAccount(party, read_balances(snapshot, officer.viewer, party.account))
-            for party in _load_parties(snapshot, officer, accounts).values()
-            if party.participant == officer.bank
-        ),
-        alerts=tuple(alerts),
-        other_cases=build_case_summaries(snapshot, officer, other_cases),
-        earlier_alerts=build_alert_views(snapshot, officer, earlier_alert_rows),
-        history=build_event_views(snapshot, events.all()),
-        flow=compute_money_flow(
-            snapshot, officer.viewer, accounts, period_ms, alerted_positions, case.person
-        ),
-        as_of=snapshot.as_of,
-        hits=hits,
-        ledger_events=list_ledger_events(snapshot, key.bank, [hit.id for hit in hits]),
-        stopped_payments=build_payment_views(snapshot, key),
+    compute = partial(
+        compute_money_flow,
+        snapshot,
+        officer.viewer,
+        period_ms=period_ms,
+        alerted_positions=alerted_positions,
     )
+    flows = [
+        (customer, compute(load_customer(snapshot, officer.bank, customer.id)))
+        for customer in case.customers[:FLOWS_MAX]
+    ]
+    if subject.accounts and not flows:
+        flows = [(NamedCustomer(subject.accounts[0], "Your bank"), compute(subject))]
+    return compute(subject, by_account=True), tuple(flows)
+
+
+def _load_case_customers(
+    snapshot: ReadSnapshot, bank: int, rows: Sequence[Row[Any]], parties: Mapping[bytes, Party]
+) -> dict[int, tuple[NamedCustomer, ...]]:
+    """Return the bank's own customers in each of these cases, by case number."""
+    pooled = list_pooled_accounts(snapshot, bank)
+    people = {row.number: [row.person] for row in rows if row.account is None}
+    pairs = ALERTS.c.case_number, ALERTS.c.customer
+    query = select(*pairs).where(ALERTS.c.bank == bank, ALERTS.c.case_number.in_(people))
+    query = query.group_by(*pairs).order_by(func.min(ALERTS.c.number))
+    for number, person in snapshot.connection.execute(query):
+        people[number].append(person)
+    customers = {
+        number: tuple(
+            NamedCustomer(person, name.name or name.account, name.account)
+            for person in dict.fromkeys(ids)
+            if person and (name := find_hub_name(snapshot, bank, person))
+        )
+        for number, ids in people.items()
+    }
+    for row in rows:
+        if (
+            (party := parties.get(row.account))
+            and party.participant == bank
+            and row.account not in pooled
+        ):
+            customers[row.number] = (NamedCustomer(party.account, party.name),)
+    return customers
 
 
 def _list_case_accounts(
@@ -252,6 +328,7 @@ def build_case_summaries(
     first_alerts = _load_first_alerts(
         snapshot, officer.bank, [row.number for row in rows if row.account is None]
     )
+    customers = _load_case_customers(snapshot, officer.bank, rows, parties_by_id)
     return tuple(
         CaseSummary(
             number=row.number,
@@ -265,6 +342,7 @@ def build_case_summaries(
             counts=tuple(counts[row.number]),
             screened_name=first_alerts.get(row.number, _ERASED_DETAILS).screened_name,
             hub_customer_name=first_alerts.get(row.number, _ERASED_DETAILS).customer_name,
+            customers=customers.get(row.number, ()),
         )
         for row in rows
     )

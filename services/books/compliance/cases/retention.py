@@ -58,7 +58,8 @@ def _find_customer_cases(connection: Connection, subject: DataSubject) -> set[Ca
 
 def _find_all_cases(connection: Connection, subject: DataSubject) -> set[CaseKey]:
     """Return the cases in which the person is the customer or a screened counterparty."""
-    screened_cases = _find_cases_with_alerts(connection, ALERTS.c.person.in_(subject.ids))
+    is_named = ALERTS.c.person.in_(subject.ids) | ALERTS.c.customer.in_(subject.ids)
+    screened_cases = _find_cases_with_alerts(connection, is_named)
     return _find_customer_cases(connection, subject) | screened_cases
 
 
@@ -87,6 +88,9 @@ def _erase_cases(connection: Connection, subject: DataSubject) -> int:
         append_access_log_entry(
             connection, Access(key.bank, unix_ms(), OPERATOR_AUTHOR, AccessAction.ERASURE, detail)
         )
+    connection.execute(
+        update(ALERTS).where(ALERTS.c.customer.in_(subject.ids)).values(customer=b"")
+    )
     statement = delete(ALERTS).where(_subject_filter(ALERTS, subject))
     return len(keys) + change_rows(connection, Topic.RECORDS, statement)
 

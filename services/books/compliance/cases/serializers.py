@@ -12,6 +12,7 @@ from tallystick.services.books.compliance.cases.views import (
     Counterparty,
     HitView,
     LedgerEvent,
+    MoneyFlow,
     StoppedPaymentView,
 )
 
@@ -29,15 +30,6 @@ def serialize_case_summary(case: CaseSummary) -> documents.CaseSummary:
 
 def serialize_case_file(case: CaseFile, statements: list[str] | None = None) -> documents.CaseFile:
     """Serialize a case in full."""
-    flows = [
-        build_document(
-            documents.CaseAssetFlow,
-            flow,
-            received=map(_serialize_counterparty, flow.received),
-            sent=map(_serialize_counterparty, flow.sent),
-        )
-        for flow in case.flow.assets
-    ]
     return build_document(
         documents.CaseFile,
         case,
@@ -49,7 +41,23 @@ def serialize_case_file(case: CaseFile, statements: list[str] | None = None) -> 
         stopped_payments=map(_serialize_stopped_payment, case.stopped_payments),
         statements=statements or UNSET,
         ledger_events=map(_serialize_ledger_event, case.ledger_events),
-        flow=build_document(documents.CaseMoneyFlow, case.flow, assets=flows),
+        flow=_serialize_flow(case.flow),
+        customer_flows=[_serialize_flow(flow, named.id) for named, flow in case.customer_flows],
+    )
+
+
+def _serialize_flow(money_flow: MoneyFlow, customer: bytes = b"") -> documents.CaseMoneyFlow:
+    flows = [
+        build_document(
+            documents.CaseAssetFlow,
+            flow,
+            received=map(_serialize_counterparty, flow.received),
+            sent=map(_serialize_counterparty, flow.sent),
+        )
+        for flow in money_flow.assets
+    ]
+    return build_document(
+        documents.CaseMoneyFlow, money_flow, assets=flows, customer=customer or UNSET
     )
 
 
@@ -89,4 +97,5 @@ def _serialize_ledger_event(event: LedgerEvent) -> documents.CaseLedgerEvent:
 
 def _serialize_counterparty(counterparty: Counterparty) -> documents.CaseCounterparty:
     account = None if counterparty.party is None else counterparty.party.account
-    return build_document(documents.CaseCounterparty, counterparty, account=account)
+    name = (counterparty.named and counterparty.named.name) or UNSET
+    return build_document(documents.CaseCounterparty, counterparty, account=account, name=name)

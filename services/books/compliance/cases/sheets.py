@@ -58,6 +58,8 @@ ALERT_COLUMNS: Final = (
     Column("amount", "Amount", 18),
     Column("status", "Payment status", 14),
     Column("customer", "Customer", 28),
+    Column("debtor", "Debtor", 28),
+    Column("creditor", "Creditor", 28),
 )
 DECISION_COLUMNS: Final = (
     Column("decided", "Decided", 19),
@@ -69,6 +71,7 @@ DECISION_COLUMNS: Final = (
     Column("officer", "Officer", 22),
     Column("reason", "Reason", 60),
     Column("customer", "Customer or party", 28),
+    Column("own_customers", "Your customers", 28),
 )
 
 
@@ -92,7 +95,7 @@ def _read_alert_page(
         .where(alerts.bank == officer.bank)
     )
     rows = _fetch_page(snapshot, query, (alerts.raised_ms, alerts.number), page)
-    names = _load_case_names(snapshot, officer, rows)
+    names, _ = _load_case_names(snapshot, officer, rows)
     sheet_rows: list[Row] = [
         (
             TimestampCell(alert.raised_ms),
@@ -108,8 +111,12 @@ def _read_alert_page(
             OUTCOME_NAMES.get(row.outcome, "Open"),
             *_build_payment_cells(alert.ended or alert.payment),
             alert.details.customer_name or names.get(row.case_number),
+            (alert.payment and alert.payment.debtor_name) or None,
+            (alert.payment and alert.payment.creditor_name) or None,
         )
-        for row, alert in zip(rows, build_alert_views(snapshot, officer, rows), strict=True)
+        for row, alert in zip(
+            rows, build_alert_views(with_payee_names(snapshot), officer, rows), strict=True
+        )
     ]
     cursor = (rows[-1].raised_ms, rows[-1].number) if rows else ()
     return sheet_rows, cursor
@@ -122,7 +129,7 @@ def _read_decision_page(
     conditions = events.bank == officer.bank, events.kind.in_([kind.value for kind in DECISIONS])
     order = events.time_ms, events.case_number, events.number
     rows = _fetch_page(snapshot, select_events().where(*conditions), order, page)
-    names = _load_case_names(snapshot, officer, rows)
+    names, own_customers = _load_case_names(snapshot, officer, rows)
     sheet_rows: list[Row] = [
         (
             TimestampCell(event.time_ms),
@@ -134,6 +141,7 @@ def _read_decision_page(
             event.author,
             event.text,
             names.get(row.case_number),
+            own_customers.get(row.case_number) or None,
         )
         for row, event in zip(rows, build_event_views(snapshot, rows), strict=True)
     ]
@@ -170,13 +178,14 @@ def build_sheet(
 
 def _load_case_names(
     snapshot: ReadSnapshot, officer: Officer, rows: Sequence[Any]
-) -> dict[int, str]:
-    """Return the name of the customer or party of each of these rows' cases, if it is known."""
+) -> tuple[dict[int, str], dict[int, str]]:
+    """Return the name of each case's customer or party, and those of the bank's own customers."""
     numbers = {row.case_number for row in rows}
     query = select(CASES).where(CASES.c.bank == officer.bank, CASES.c.number.in_(numbers))
     cases = snapshot.connection.execute(query).all()
     summaries = build_case_summaries(with_payee_names(snapshot), officer, cases)
-    return {summary.number: summary.name for summary in summaries if summary.name}
+    own = {case.number: "; ".join(named.name for named in case.customers) for case in summaries}
+    return {summary.number: summary.name for summary in summaries if summary.name}, own
 
 
 def _fetch_page(

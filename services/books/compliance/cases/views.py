@@ -17,6 +17,7 @@ from tallystick.services.books.compliance.screening.hits import (
 from tallystick.services.books.compliance.screening.lists import ListVersion
 from tallystick.services.books.compliance.screening.stopped_payments import PaymentState
 from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.books.database.payment_messages import MessageParty
 from tallystick.services.books.database.view_models import (
     AsOf,
     Asset,
@@ -93,6 +94,15 @@ class AlertCount:
 
 
 @dataclass(frozen=True, slots=True)
+class NamedCustomer:
+    """One of the bank's customers. `id` is their key (`queries.customers`)."""
+
+    id: bytes
+    name: str
+    hub_account: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class CaseSummary:
     """The current state of a case."""
 
@@ -111,6 +121,8 @@ class CaseSummary:
     """The name in its first hit, if the case has no account."""
     hub_customer_name: str = ""
     """The customer of the payment hub in its first alert, if the case has no account."""
+    customers: tuple[NamedCustomer, ...] = ()
+    """The bank's own customers. Several may have paid one listed party."""
 
     @property
     def name(self) -> str:
@@ -252,6 +264,8 @@ class Counterparty:
     payments: int
     accounts: int = 1
     has_alert: bool = False
+    named: MessageParty | None = None
+    """The debtor or creditor behind `party`. Its parts are empty if they are not available."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -299,6 +313,8 @@ class CaseFile:
     ledger_events: tuple[LedgerEvent, ...] = ()
     """Oldest first."""
     stopped_payments: tuple[StoppedPaymentView, ...] = ()
+    customer_flows: tuple[tuple[NamedCustomer, MoneyFlow], ...] = ()
+    """The flow of each of the first customers by counterparty. `flow` is by ledger account."""
 
     @property
     def hit_accounts(self) -> list[bytes]:

@@ -125,7 +125,9 @@ async def save_user_disposition(
 def _group_by_payer(alerts: Iterable[FraudAlertView]) -> AlertsByPayer:
     alerts_by_payer: dict[bytes, list[FraudAlertView]] = {}
     for alert in sorted(alerts, key=lambda alert: alert.payment.place):
-        alerts_by_payer.setdefault(alert.payment.payer.account, []).append(alert)
+        alerts_by_payer.setdefault(
+            alert.payment.customer or alert.payment.payer.account, []
+        ).append(alert)
     ranked = sorted(
         alerts_by_payer.values(), key=lambda group: -max(alert.score for alert in group)
     )

@@ -6,7 +6,10 @@ notice a payer who splits the held amount into payments below the limit.
 """
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import cache, partial
+from itertools import islice
 from statistics import median_low
 from typing import Any, Final
 
@@ -14,6 +17,7 @@ from sqlalchemy import ColumnElement, and_, func, or_, select
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import (
@@ -23,6 +27,8 @@ from tallystick.services.books.database.cursor import (
     last_block_position,
 )
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.shard_access import is_foreign_bank
+from tallystick.services.books.database.store.customer_payments import load_customer_payments
 from tallystick.services.books.database.view_models import (
     Asset,
     Case,
@@ -35,6 +41,14 @@ from tallystick.services.books.database.view_models import (
 from tallystick.services.books.database.visibility import PaymentDetail, Viewer
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
 from tallystick.services.books.index.projection.writer_cache import NO_ASSET
+from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.books.queries.customers import (
+    END_MS,
+    BankCustomer,
+    CustomerEntry,
+    iter_customer_entries,
+    load_customer,
+)
 from tallystick.services.books.queries.filters import check_page_size
 from tallystick.services.books.queries.index_ranges import (
     bank_condition,
@@ -69,6 +83,8 @@ TYPICAL_PAYMENTS_MAX: Final = 200
 
 SETTLED_MAX: Final = 1_000
 """Maximum number of recent settled payments counted per payer and asset."""
+CUSTOMER_ENTRIES_MAX: Final = 2_000
+"""Maximum number of a customer's outgoing payments that are read for one summary."""
 
 
 def query_held_payments(
@@ -177,7 +193,7 @@ def _build_review_cases(
                 legs=tuple(legs[row.position]) if payment.kind == INSTRUCTION else (),
             )
         )
-    return tuple(cases)
+    return tuple(_add_customer_activity(snapshot, viewer, cases, rows) if is_reviewer else cases)
 
 
 def _visible_holds_condition(snapshot: ReadSnapshot, viewer: Viewer) -> ColumnElement[bool]:
@@ -296,13 +312,20 @@ def _summarize_typical_activity(snapshot: ReadSnapshot, hold: Any) -> TypicalAct
         .order_by(entries.position.desc())
         .limit(TYPICAL_PAYMENTS_MAX)
     ).all()
-    amounts = [payment.amount_minor for payment in sent_payments]
+    return _build_typical_activity(
+        [(row.amount_minor, row.payee == hold.payee) for row in sent_payments]
+    )
+
+
+def _build_typical_activity(sent_payments: Sequence[tuple[int, bool]]) -> TypicalActivity:
+    """Summarize payments, given the amount of each and whether it went to the same payee."""
+    amounts = [amount_minor for amount_minor, _ in sent_payments]
     return TypicalActivity(
         payments=len(sent_payments),
         days=TYPICAL_ACTIVITY_DAYS,
         largest_minor=max(amounts, default=0),
         typical_minor=median_low(amounts) if amounts else 0,
-        to_this_payee=sum(payment.payee == hold.payee for payment in sent_payments),
+        to_this_payee=sum(is_same_payee for _, is_same_payee in sent_payments),
     )
 
 
@@ -402,3 +425,83 @@ def _summarize_activity(hold: AnyRow, asset: Asset, rows: Sequence[AnyRow]) -> P
         held=len(held_amounts),
         held_minor=sum(held_amounts),
     )
+
+
+def _add_customer_activity(
+    snapshot: ReadSnapshot, viewer: Viewer, cases: Sequence[Case], rows: Sequence[AnyRow]
+) -> Iterator[Case]:
+    """Yield the cases, with the activity of each paying customer whom the viewer knows."""
+    holds = {row.digest: row for row in rows}
+    if viewer.staff_bank is None:  # a supervisor may not read a bank's directory
+        snapshot = replace(snapshot, vault=None)
+    ids = [case.payment.id for case in cases if snapshot.vault]
+    messages = load_customer_payments(snapshot.connection, ids)
+    find_customer = cache(partial(load_customer, snapshot))
+
+    @cache
+    def load_sent(customer: BankCustomer, until_ms: int) -> list[CustomerEntry]:
+        from_ms = cases[0].payment.time_ms - TYPICAL_ACTIVITY_DAYS * DAY_MS
+        sent = iter_customer_entries(snapshot, customer, (from_ms, until_ms), only_outgoing=True)
+        return list(islice(sent, CUSTOMER_ENTRIES_MAX))
+
+    for case in cases:
+        payment, key, creditor = case.payment, case.payment.payer.account, None
+        if (message := messages.get((payment.id, key))) and message.bank == viewer.staff_bank:
+            key, creditor = message.person or b"", message.counterparty or payment.id
+        elif payment.request and parse_uetr_id(payment.id):
+            key = b""  # only the message says whose payment it is
+        customer = find_customer(payment.payer.participant or 0, key)
+        if case.usual is None or not (customer.accounts or customer.people):
+            yield case
+        elif message is None and len(customer.accounts) == 1 and len(customer.people) <= 1:
+            yield replace(case, customer_usual=case.usual, customer_since_held=case.since_held)
+        else:
+            hold = holds[case.digest]
+            yield _summarize_customer(snapshot, case, hold, creditor, partial(load_sent, customer))
+
+
+def _summarize_customer(
+    snapshot: ReadSnapshot,
+    case: Case,
+    hold: AnyRow,
+    creditor: bytes | None,
+    load_sent_until: Callable[[int], Sequence[CustomerEntry]],
+) -> Case:
+    """Add a customer's activity to a case. `creditor` is the party that its message names."""
+    payee, held_ms = case.payment.payee, case.payment.time_ms
+    is_pooled = (
+        payee is None
+        or payee.participant is None
+        or is_foreign_bank(snapshot, payee.participant)
+        or payee.account in list_pooled_accounts(snapshot, payee.participant)
+    )
+
+    def has_same_payee(entry: CustomerEntry) -> bool:
+        if creditor and entry.counterparty:
+            return entry.counterparty == creditor
+        return entry.other == hold.payee and not (is_pooled and (creditor or entry.counterparty))
+
+    newest = load_sent_until(END_MS)
+    is_cut = len(newest) == CUSTOMER_ENTRIES_MAX
+    earlier = [
+        (entry.amount_minor, has_same_payee(entry))
+        for entry in (load_sent_until(held_ms) if is_cut else newest)
+        if (entry.status, entry.asset) == (Status.SETTLED, hold.asset)
+        and entry.position < hold.position
+        and entry.time_ms >= held_ms - TYPICAL_ACTIVITY_DAYS * DAY_MS
+    ]
+    case = replace(case, customer_usual=_build_typical_activity(earlier[:TYPICAL_PAYMENTS_MAX]))
+    if case.since_held is None:
+        return case
+    later = defaultdict(list)
+    for entry in newest:
+        if entry.position > hold.position and (
+            entry.status == Status.SETTLED or entry.is_held_for_review
+        ):
+            paid = hold.payee if has_same_payee(entry) else None
+            later[entry.asset].append((entry.position, paid, entry.amount_minor, entry.status))
+    assets = sorted(assets_by_number(snapshot, later).items(), key=lambda pair: pair[1].code)
+    summaries = [_summarize_activity(hold, asset, later[number]) for number, asset in assets]
+    if is_cut and newest[-1].position > hold.position:
+        summaries = [replace(summary, is_partial=True) for summary in summaries]
+    return replace(case, customer_since_held=tuple(summaries))

@@ -53,6 +53,17 @@ _COLUMNS: Final = CUSTOMER_PAYMENTS.c
 Index("customer_payments_person", _COLUMNS.person, _COLUMNS.time_ms)
 Index("customer_payments_account", _COLUMNS.account, _COLUMNS.time_ms)
 
+CUSTOMER_LIMITS: Final = Table(
+    "customer_limits",
+    STORE_METADATA,
+    Column("person", LargeBinary, primary_key=True),
+    Column("asset", Text, primary_key=True),
+    Column("per_payment", Number),
+    Column("per_day", Number),
+    Column("action", String(8), nullable=False),
+)
+"""A copy of the gateway's limits, for display. `person` is empty for a default."""
+
 _BY_IDS: Final = select(CUSTOMER_PAYMENTS).where(_COLUMNS.id.in_(bindparam("ids", expanding=True)))
 _INSERT_BY_DIALECT: Final = {
     "sqlite": sqlite.insert(CUSTOMER_PAYMENTS).on_conflict_do_nothing(),
@@ -89,7 +100,7 @@ class CustomerPayment(NamedTuple):
     """`person` or `organization`, if the directory stated it."""
     counterparty: PersonId | None = None
     sealed: bytes | None = None
-    """The `CustomerName`, encrypted with the key of `person`."""
+    """The `CustomerName`, encrypted with the key of `person`. Empty after an erasure."""
     limit_action: str | None = None
     """`hold` or `reject` if the payment exceeds a customer limit."""
     limit_reason: str | None = None
@@ -99,6 +110,12 @@ class CustomerPayment(NamedTuple):
     def key(self) -> tuple[bytes, bytes]:
         """The payment's id and payer."""
         return self.id, self.payer
+
+    @property
+    def has_erased_party(self) -> bool:
+        """Whether the customer or the counterparty has been erased."""
+        had_parties = self.sealed is not None or not self.id.startswith(b"pacs")
+        return had_parties and self.counterparty is None
 
 
 def add_customer_payments(connection: Connection, payments: Sequence[CustomerPayment]) -> None:
@@ -116,6 +133,14 @@ def load_customer_payments(
         for batch in batched(ids)
         for row in connection.execute(_BY_IDS, {"ids": batch})
     }
+
+
+def load_hub_customers(
+    connection: Connection, bank: int | None, ids: Iterable[bytes]
+) -> dict[tuple[bytes, bytes], PersonId]:
+    """Return a bank's own customer in the payments that have these ids, by id and payer."""
+    rows = {} if bank is None else load_customer_payments(connection, ids)
+    return {key: row.person for key, row in rows.items() if row.person and row.bank == bank}
 
 
 def delete_incoming_payments(connection: Connection, keys: Sequence[tuple[bytes, int]]) -> None:
@@ -170,11 +195,12 @@ def _erase_subject(connection: Connection, subject: DataSubject) -> int:
     otherwise count the payment for the account through which the gateway pays.
     """
     statement = update(CUSTOMER_PAYMENTS)
-    personal_fields = CustomerPayment._field_defaults
+    personal_fields = CustomerPayment._field_defaults | {"sealed": b""}
     is_customer = _COLUMNS.person.in_(subject.ids)
     count = connection.execute(statement.where(is_customer).values(personal_fields)).rowcount
     for name, values in (("counterparty", subject.ids), ("account", subject.accounts)):
         connection.execute(statement.where(_COLUMNS[name].in_(values)).values({name: None}))
+    connection.execute(delete(CUSTOMER_LIMITS).where(CUSTOMER_LIMITS.c.person.in_(subject.ids)))
     return count
 
 

@@ -7,7 +7,18 @@ customer's name or text.
 from typing import Final
 
 from msgspec import Struct
-from sqlalchemy import Boolean, Column, Connection, Index, LargeBinary, SmallInteger, String, Table
+from sqlalchemy import (
+    Boolean,
+    Column,
+    Connection,
+    Index,
+    LargeBinary,
+    SmallInteger,
+    String,
+    Table,
+    func,
+    select,
+)
 
 from tallystick.services.books.database.store.tables import STORE_METADATA
 from tallystick.services.books.database.tables import Number
@@ -84,11 +95,24 @@ SCORED_RANGES: Final = Table(
     Column("model", LargeBinary, nullable=False),
     Column("payments", Number, nullable=False),
     Column("digest", LargeBinary, nullable=False),
+    Column("by_customer", Boolean),
 )
 """The model that scored each range of payments, from position `after` (exclusive) to `until`.
 
-`digest` is the SHA-256 of their features and scores, which a replay must reproduce.
+`digest` is the SHA-256 of their features and scores, which a replay must reproduce. `by_customer`
+is NULL if an earlier release scored them by ledger account.
 """
+
+LATE_MESSAGES: Final = Table(
+    "fraud_late_messages",
+    STORE_METADATA,
+    Column("position", Number, primary_key=True, autoincrement=False),
+    Column("id", LargeBinary, nullable=False),
+    Column("payer", LargeBinary, nullable=False),
+    Column("time_ms", Number, nullable=False),
+    Column("is_monitored", Boolean),
+)
+"""The incoming payments that were scored at `time_ms`, before the gateway had their messages."""
 
 
 class DriftedFeature(Struct, frozen=True):
@@ -159,3 +183,9 @@ def lock_scores(connection: Connection) -> None:
     """Serialize the writers of `SCORED_RANGES`, which may have different leases."""
     if connection.dialect.name == "postgresql":
         connection.exec_driver_sql(f"SELECT pg_advisory_xact_lock({int.from_bytes(b'fraud')})")
+
+
+def read_last_account_score(connection: Connection) -> int:
+    """Return the last position that an earlier release scored by ledger account, or -1."""
+    query = select(func.max(SCORED_RANGES.c.until)).where(SCORED_RANGES.c.by_customer.is_(None))
+    return connection.scalar(query) or -1

@@ -13,11 +13,14 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.compliance.alerts.store import AlertSource, NewAlert, raise_alerts
 from tallystick.services.books.compliance.cases import sheets
 from tallystick.services.books.compliance.cases.actions import CaseAction, CaseChange, change_case
+from tallystick.services.books.compliance.cases.customer_queries import load_customer_file
 from tallystick.services.books.compliance.cases.export import export_case
 from tallystick.services.books.compliance.cases.export_verification import verify_export
 from tallystick.services.books.compliance.cases.queries import load_case_file
 from tallystick.services.books.compliance.cases.views import CaseOutcome
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
+from tallystick.services.books.queries.customers import END_MS
+from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.monitoring.backtest import Backtest, replay_ledger
@@ -25,9 +28,11 @@ from tallystick.services.iso.messages.customer_limits import CustomerLimit, Limi
 from tallystick.services.iso.messages.payment_status import encode_refusal_note
 from tallystick.services.iso.payment.customer_check import OVER_LIMIT
 from tallystick.services.personal_data.tables import ERASED, STORE
+from tests.books.customer_day import run_customer_day
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, open_hub_bank
 from tests.books.ledgers import ALDER
 from tests.unit.network.iso20022.samples import agent_xml
+from tests.unit.services.books.queries.query_plans import find_full_scans
 from tests.unit.services.fraud.bank import outcome_position
 
 STRUCTURING = "amount >= 800", "amount < 1000", "in_band_7d >= 3"
@@ -223,3 +228,14 @@ async def test_erasure_leaves_no_name_account_or_id_of_a_customer(bank, tmp_path
     backtest = Backtest(bank.monitor.active[ALDER])
     await replay_ledger(backtest, bank.books, FeatureSettings())
     assert backtest.flagged.payments == 0
+
+
+async def test_customer_page_scans_no_large_table(bank):
+    await run_customer_day(bank)
+
+    def load_page(snapshot, key):
+        arguments = bank.officer, key, (END_MS, 0), bank.ledger.now_ms
+        assert load_customer_file(with_payee_names(snapshot), *arguments).payments
+
+    for key in (*bank.vault.search_persons(ERIKA[1]), bank.checking.account):
+        assert await bank.books.run_query(find_full_scans, load_page, (key,)) == []

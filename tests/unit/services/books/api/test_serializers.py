@@ -36,7 +36,15 @@ async def test_fast_serializers_match_model_output(
 def test_derived_model_requires_every_field_that_cannot_be_unset() -> None:
     schema = Line.model_json_schema(mode="serialization")
     optional = schema["properties"].keys() - set(schema["required"])
-    assert optional == {"is_marker", "kind", "leg", "side", "reserved_change_minor", "cursor"}
+    assert optional == {
+        "is_marker",
+        "customer",
+        "kind",
+        "leg",
+        "side",
+        "reserved_change_minor",
+        "cursor",
+    }
     assert schema["properties"]["side"]["anyOf"][0]["enum"] == ["payer", "payee"]
     assert schema["properties"]["amount_minor"]["pattern"] == "^-?[0-9]{1,38}$"
     assert schema["additionalProperties"] is False

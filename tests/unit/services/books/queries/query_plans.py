@@ -20,6 +20,9 @@ LARGE_TABLES = (
     "tiers",
     "waits",
     "attestations",
+    "customer_payments",
+    "compliance_alerts",
+    "iso_messages",
 )
 """Tables that grow with every payment, block or customer."""
 SCENARIO: EverydayScenario = build_everyday_scenario()

@@ -1,0 +1,74 @@
+"""The customer search, and each customer's page with its freeze form."""
+
+from re import fullmatch
+from typing import Final
+
+from aiohttp import web
+
+from tallystick.network.wire.errors import bad_request_error
+from tallystick.network.wire.money import asset_decimals
+from tallystick.services.books.compliance.cases.actions import TEXT_MAX
+from tallystick.services.books.compliance.cases.customer_queries import (
+    PAGE_SIZE,
+    SUMMED_MAX,
+    load_customer_file,
+    search_customers,
+)
+from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
+from tallystick.services.books.compliance.cases.views import OUTCOME_NAMES
+from tallystick.services.books.queries.customers import END_MS
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest
+
+PAGES: Final = PageTable(log=None)
+"""These handlers write their own access log entries, and show nothing if that fails."""
+
+
+@PAGES.add("GET /customers")
+async def show_customers_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render the customers that match a search, or the recently active ones."""
+    officer, text = page_request.require_officer(), page_request.query_parameter("q")
+    as_of, customers = await page_request.run_query(
+        lambda snapshot, _: (
+            snapshot.as_of,
+            search_customers(snapshot, officer, text, in_part=True),
+        )
+    )
+    await page_request.record_view("/customers", text)
+    return page_request.render_page(
+        "customers.html", as_of, customers=customers, text=text, page_size=PAGE_SIZE, poll=None
+    )
+
+
+@PAGES.add("GET /customers/{customer}")
+async def show_customer_page(page_request: PageRequest) -> web.StreamResponse:
+    """Render one customer."""
+    officer, key = page_request.require_officer(), _parse_key(page_request)
+    cursor, before = (END_MS, 0), page_request.query_parameter("before")
+    if match := fullmatch(r"([0-9]{1,15})-([0-9]{1,6})", before):
+        cursor = int(match[1]), int(match[2])
+    elif before:
+        raise bad_request_error("This link to older payments is invalid. Open the customer again.")
+    record = await page_request.run_query(
+        lambda snapshot, _: load_customer_file(snapshot, officer, key, cursor, page_request.now_ms)
+    )
+    await page_request.record_view(f"/customers/{record.named.id.hex()}", before)
+    return page_request.render_page(
+        "customer.html",
+        record.as_of,
+        record=record,
+        before=before,
+        summed_max=SUMMED_MAX,
+        draw=build_flow_diagram,
+        decimals=asset_decimals,
+        exponents=page_request.terms.exponents,
+        outcomes=OUTCOME_NAMES,
+        text_max=TEXT_MAX,
+        at_ms=page_request.now_ms,
+        poll=None,
+    )
+
+
+def _parse_key(page_request: PageRequest) -> bytes:
+    text = page_request.request.match_info["customer"]
+    return bytes.fromhex(text) if fullmatch(r"[0-9a-f]{32}|[0-9a-f]{40}", text) else b""
