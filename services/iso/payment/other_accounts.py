@@ -6,12 +6,13 @@ reach that far name the accounts. Until they do, every account that has held fun
 """
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from sqlalchemy import select
+from sqlalchemy import or_, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
+from tallystick.services.books.database.gap_tables import GAP_IDS, Gap
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.iso.identity import LOOKUP_S, is_invalid_token
@@ -20,6 +21,9 @@ from tallystick.services.personal_data.person_keys import batched
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied
 from tallystick.wallet.reads.bank_accounts import fetch_funded_accounts
+
+_UETR_IDS: Final = (bytes(32), bytes(8) + b"\xff"), (b"pacs.004", b"pacs.00:")
+"""The ranges of ids that are derived from UETRs."""
 
 
 class _Survey(NamedTuple):
@@ -38,6 +42,7 @@ class OtherAccounts:
         self._books = books
         self._bank = bank
         self._survey: _Survey | None = None
+        self._gap_payers: dict[tuple[Gap, ...], set[AccountId]] = {}
 
     async def find_possible_payers(self, ids: Sequence[bytes]) -> set[AccountId]:
         """Return the accounts that may have used one of these ids, in any attempt.
@@ -65,10 +70,11 @@ class OtherAccounts:
     def _select_payers(
         self, snapshot: ReadSnapshot, survey: _Survey, ids: Sequence[bytes]
     ) -> set[AccountId]:
-        is_behind = snapshot.as_of.height < survey.height
-        if survey.accounts is not None and (is_behind or snapshot.gaps):
+        is_incomplete = snapshot.as_of.height < survey.height or describe_gap(snapshot, self._bank)
+        has_lost_blocks = any(gap.is_accepted for gap in snapshot.gaps)
+        if survey.accounts is not None and (is_incomplete or has_lost_blocks):
             return survey.accounts
-        if is_behind or (survey.height and describe_gap(snapshot, self._bank)):
+        if is_incomplete and survey.height:
             raise OperationalError(
                 "The duplicate check is waiting for the books service to index missing blocks."
             )
@@ -77,7 +83,7 @@ class OtherAccounts:
         query = select(accounts.account, accounts.participant).where(
             accounts.number == payments.payer
         )
-        return {
+        return self._list_gap_payers(snapshot) | {
             account
             for batch in batched(ids)
             for account, bank in snapshot.connection.execute(
@@ -85,3 +91,14 @@ class OtherAccounts:
             )
             if bank == self._bank
         }
+
+    def _list_gap_payers(self, snapshot: ReadSnapshot) -> set[AccountId]:
+        """Return the accounts that used any UETR in blocks that are stored but not indexed."""
+        gaps = tuple(snapshot.gaps)
+        if gaps and gaps not in self._gap_payers:
+            accounts, uses = snapshot.tables.accounts.c, GAP_IDS.c
+            own_uses = select(uses.id).where(uses.account == accounts.account)
+            has_uetr = or_(*(own_uses.where(uses.id.between(*span)).exists() for span in _UETR_IDS))
+            query = select(accounts.account).where(accounts.participant == self._bank, has_uetr)
+            self._gap_payers[gaps] = set(snapshot.connection.scalars(query))
+        return self._gap_payers.get(gaps, set())
