@@ -30,6 +30,7 @@ from tallystick.consensus.accountability.double_sign_guard import generation_for
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.node.runtime.vote_signer import write_vote_key
+from tests.e2e.id_lookups import assert_id_is_remembered
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -113,6 +114,11 @@ def test_every_validator_has_the_receipts_from_before_and_after_the_loss(recover
     assert generation_for_view(int(network.fetch_metrics("bank-a")["tallystick_view"])) == 1
 
 
+async def test_revived_validator_reports_ids_from_before_and_after_the_loss(recovery: Recovery):
+    for receipt in (recovery.before, recovery.after):
+        await assert_id_is_remembered(recovery.network, LOST[0], "central-bank", receipt.outcome.id)
+
+
 def test_released_verifier_accepts_a_receipt_of_the_new_generation(recovery: Recovery, tmp_path):
     if reason := find_release_unavailable_reason():
         pytest.skip(reason)
@@ -163,7 +169,8 @@ def test_lost_validators_download_the_ledger_from_pruned_survivors(tmp_path: Pat
     network.enable_pruning()
     try:
         network.start_all(observer=False)
-        height = issue(network).block.header.height
+        outcome = issue(network).outcome
+        height = outcome.height
         wait_until(
             lambda: min(status["first"] for status in network.fetch_statuses()) > height,
             "the validators did not prune",
@@ -172,5 +179,6 @@ def test_lost_validators_download_the_ledger_from_pruned_survivors(tmp_path: Pat
         lose_and_recover(network)
         assert generation_for_view(issue(network).block.certificate.view) == 1
         assert all(network.status(name, BUSY_S)["first"] > height for name in LOST)
+        asyncio.run(assert_id_is_remembered(network, LOST[0], "central-bank", outcome.id))
     finally:
         network.stop()

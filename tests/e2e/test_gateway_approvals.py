@@ -489,3 +489,10 @@ async def test_erasing_a_party_deletes_the_approval_with_its_message(net, gatewa
             assert await hub.database.read(lambda db, s=subject, v=vault: [*kind.about(db, v, s)])
         assert await hub.database.write(kind.erase, subject) == 1
         assert await treasurer.list() == ()
+
+
+async def test_payment_above_the_networks_limit_is_rejected_without_an_approval(net, gateway_dir):
+    message = build_message(str(uuid.uuid4()), amount="900000000000.00")
+    async with run_waiting_gateway(gateway_dir) as hub:
+        assert await hub.answers(message) == ["RJCT AM02"]
+        assert await Treasurer(net, hub).read_events() == ()

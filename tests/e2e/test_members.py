@@ -14,9 +14,11 @@ from pathlib import Path
 
 import pytest
 
+from localnet.bulk_client import load_root_wallet
 from localnet.network import LocalNetwork, find_free_ports, tallystick_command
 from localnet.payers import PaymentClients
 from tests.e2e.background_payers import BackgroundPayers, assert_settles
+from tests.e2e.id_lookups import assert_id_is_remembered
 
 OTHER_BANKS = ["bank-a", "bank-c", "bank-d"]
 LOST_NODE, SPARE = "bank-b", "bank-b-spare"
@@ -124,6 +126,8 @@ async def test_spare_node_replaces_lost_validator_under_load(engine: str, tmp_pa
         workload = PaymentClients(network)
         workload.banks = OTHER_BANKS
         await workload.open()
+        async with load_root_wallet(network, "central-bank") as wallet:
+            used_id = (await wallet.issue(wallet.account, "1.00", "USD")).reference.id
         async with BackgroundPayers(workload):
             await asyncio.sleep(0.5)
             await asyncio.to_thread(network.kill, LOST_NODE)
@@ -139,6 +143,8 @@ async def test_spare_node_replaces_lost_validator_under_load(engine: str, tmp_pa
             await asyncio.to_thread(network.start, "bank-d")
             await asyncio.to_thread(network.wait_ready, "bank-d")
         assert {entry["id"] for entry in network.status(SPARE)["members"]} == {0, 2, 3, SPARE_ID}
+        for name in (SPARE, "bank-a"):
+            await assert_id_is_remembered(network, name, "central-bank", used_id)
         # A node started from the old disk reports that it was removed from the validator set.
         old_node = network.start(LOST_NODE)
         assert await asyncio.to_thread(old_node.process.wait, 60) == 1

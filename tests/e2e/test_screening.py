@@ -16,13 +16,17 @@ from msgspec.structs import replace
 from tallystick import BlockingWallet, LocalSigner, Wallet
 from tallystick.cli.bootstrap import tokens
 from tallystick.cli.site.files import edit_settings
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Interim, Rejected, Settled
+from tallystick.wallet.core.refund_ids import derive_claim_id
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
+from tests.unit.network.iso20022.samples import UETR
 
 KEY = LocalSigner.generate()
 BANK, SHOP_BANK = "bank-b", "bank-c"
@@ -135,6 +139,33 @@ def test_payee_is_clear_only_with_genuine_credential(screened: ScreenedNetwork) 
             assert outcome.reason is RejectReason.DECLINED
         with attach_payee_credential(request.badge):
             assert isinstance(wallet.pay(shop, "1.00", "USD"), Settled)
+
+
+async def test_claims_of_returns_and_refunds_pass_screening(screened: ScreenedNetwork) -> None:
+    net, shop = screened.net, screened.shops[0]
+    request = await asyncio.to_thread(screened.request, shop, "Corner Bakery")
+    for account in (shop, net.account(BANK)):
+        await asyncio.to_thread(net.fund, account, "5.00")
+    async with (
+        net.wallet(SHOP_BANK, shop, KEY) as payer,
+        net.wallet(BANK, screened.payer, KEY) as payee,
+        net.wallet(BANK) as gateway,
+    ):
+        paid = await payer.pay(payee.account, "5.00", "USD", id=derive_payment_id("pacs.008", UETR))
+        return_id = derive_payment_id("pacs.004", UETR)
+        claim = build_marker(
+            gateway.terms,
+            account=gateway.account,
+            id_=derive_claim_id(paid.height, paid.receipt.outcome.index, return_id),
+            note=return_id,
+            asset="USD",
+            amount_minor=2_00,
+            now_ms=gateway.now_ms(),
+        )
+        assert (await gateway.send_once(claim)).reason is RejectReason.SAME_ACCOUNT
+        with attach_payee_credential(request.badge):
+            refund = await payee.refund(paid)
+    assert (refund.paid, refund.amount_minor) == (True, 3_00)
 
 
 async def clear_only_hit(net: RunningNetwork) -> None:
