@@ -1,6 +1,7 @@
 """The `tallystick fraud screening` commands, which manage sanctions lists and test names."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from datetime import UTC, datetime
 from enum import StrEnum
 from pathlib import Path
@@ -15,14 +16,20 @@ from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import format_amount
 from tallystick.services.books.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_blocked_amounts,
 )
+from tallystick.services.books.compliance.cases.customer_freezes import (
+    freeze_customer,
+    read_freeze_state,
+)
 from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
 from tallystick.services.books.compliance.screening.lists import ListVersion, list_versions
 from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.books.database.store.access_log import OPERATOR_AUTHOR
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.fraud.config import FraudConfig, load_config
 from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
@@ -39,6 +46,8 @@ from tallystick.services.fraud.screening.list_import import (
     remove_list,
 )
 from tallystick.services.fraud.screening.list_removals import describe_proposals
+from tallystick.services.personal_data.identifiers import NUMBER_MARK
+from tallystick.services.personal_data.payee_entry import parse_payee_query
 
 T = TypeVar("T")
 
@@ -48,6 +57,10 @@ EXIT_HIT = 3
 _IMPORTED = (
     "The list is imported, and new payments are screened against it. It is in force once pending "
     "payments have been checked too; see `tallystick fraud screening status`."
+)
+_FREEZE_PENDING = (
+    "A freeze is not in force yet: a payment of a frozen customer may still settle. If this lasts, "
+    "check that the gateway and the fraud service are running."
 )
 
 screening_app = command_group("Import sanctions lists, and check names against them.")
@@ -169,6 +182,43 @@ async def _raise_unsigned(books: Books, bank: int) -> None:
     raise OperationalError(_strip_control_chars(" ".join(messages)))
 
 
+@screening_app.command("freeze")
+def freeze(
+    customer: Annotated[str, typer.Argument(help="The IBAN, or the account as BIC/NUMBER.")],
+    bank: Bank,
+    reason: Annotated[str, typer.Option(help="Why the customer is frozen, for the case.")],
+    config: Config = DEFAULT_CONFIG,
+    as_json: Json = False,
+) -> None:
+    """Freeze a customer of your payment hub, and show whether the freeze is in force. This opens a
+    case with a confirmed hit. Officers lift the freeze by clearing that hit.
+    """
+    from tallystick.services.fraud.screening.composition import open_screener
+
+    query = parse_payee_query(customer)
+    marks = [mark for mark in query.identifiers if mark.startswith(("iban:", NUMBER_MARK))]
+    if query.error or not marks:
+        fail(f"the customer's account {query.error or 'must be an IBAN or BIC/NUMBER'}")
+
+    async def store_freeze(books: Books, bank_id: int, settings: FraudConfig) -> tuple[str, bool]:
+        async with open_screener(settings, books) as screener:
+            target = screener.vault, bank_id, screener.vault.get_or_create_person(marks[0])
+            hit = await books.database.write_durably(
+                freeze_customer,
+                *target,
+                name="",
+                author=OPERATOR_AUTHOR,
+                reason=reason,
+                now_ms=unix_ms(),
+            )
+            state = await screener.books.run_query(read_freeze_state, *target)
+            return hit.hex(), state == "in_force"
+
+    hit, is_in_force = _run_for_bank(config, bank, store_freeze)
+    message = "The freeze is in force." if is_in_force else _FREEZE_PENDING
+    print_result(as_json, {"hit": hit, "in_force": is_in_force}, f"Frozen by hit {hit}.", message)
+
+
 @screening_app.command("status")
 def status(
     bank: Bank,
@@ -184,18 +234,24 @@ def status(
 
     async def read_status(
         books: Books, bank_id: int, settings: FraudConfig
-    ) -> "tuple[BankStatus, list[ListVersion], int, list[str]]":
+    ) -> "tuple[BankStatus, list[ListVersion], int, list[str], bool]":
         own = set(map(bytes.fromhex, (settings.account, *read_opened_accounts(config).values())))
         async with open_screener(settings, books) as screener:
             unnamed_count = await books.run_query_on_any_schema(
                 lambda snapshot: count_unnamed_accounts(snapshot, screener.vault, bank_id, own)
             )
+            are_frozen = False
+            with suppress(Refused):  # the gaps then say why the ledger cannot be read
+                state = await screener.books.run_query(read_freeze_state, screener.vault, bank_id)
+                are_frozen = state != "pending"
         versions = await books.database.read(list_versions, bank_id, ended=history)
         gaps = await describe_coverage_gaps(books, bank_id)
         bank_status = await books.database.read(read_bank_status, bank_id)
-        return bank_status, versions, unnamed_count, gaps
+        return bank_status, versions, unnamed_count, gaps, are_frozen
 
-    screening_status, versions, unnamed_count, gaps = _run_for_bank(config, bank, read_status)
+    screening_status, versions, unnamed_count, gaps, are_frozen = _run_for_bank(
+        config, bank, read_status
+    )
     problem = screening_status.describe_problem(unix_ms())
     lists = list(map(_list_version_to_json, versions))
     hit_counts = ", ".join(f"{count:,} {state}" for state, count in screening_status.hits.items())
@@ -204,6 +260,7 @@ def status(
         {
             "lists": lists,
             "in_force": screening_status.is_in_force and not gaps,
+            "freezes_in_force": are_frozen,
             "hits": screening_status.hits,
             "unnamed_accounts": unnamed_count,
             "problem": problem or None,
@@ -213,6 +270,7 @@ def status(
         *map(_format_list_version, versions),
         problem or "The whole directory has been screened against these lists.",
         *([_describe_activation(screening_status.is_in_force, gaps)] if versions else []),
+        *([] if are_frozen else [_FREEZE_PENDING]),
         f"Hits: {hit_counts}.",
         f"Accounts that cannot be screened because the directory has no name: {unnamed_count:,}.",
         *(f"warning: {warning}" for warning in _list_stale_warnings(versions)),

@@ -22,6 +22,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import Assessment
 from tallystick.services.books.compliance.alerts.store import AlertSide, AlertSource
 from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
 from tallystick.services.books.compliance.cases.freezes import find_role_holder
 from tallystick.services.books.compliance.cases.pending_payments import (
     BankPayment,
@@ -42,9 +43,9 @@ from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.screening.enforcement import (
     BATCH_SIZE,
     Submit,
-    describe_pending_payment,
     require_accepted,
 )
+from tallystick.services.fraud.screening.pending_checks import describe_pending_payment
 from tallystick.services.fraud.screening.screener import Screener
 
 ACTIVITY: Final = "assessing held payments"
@@ -94,6 +95,9 @@ class LateResults:
             return False
         unassessed, with_hits = await books.run_query(self._select_unassessed, bank, digests)
         payments = [payment for payment in unassessed if payment.digest not in with_hits]
+        ids = [payment.id for payment in payments]
+        frozen_ids = await books.run_query(find_frozen_payments, self._screener.vault, bank, ids)
+        payments = [payment for payment in payments if payment.id not in frozen_ids]
         requests = [
             describe_pending_payment(bank, payment)._replace(is_late=True) for payment in payments
         ]

@@ -34,6 +34,7 @@ from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.monitor import Monitor
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.freeze_watch import FreezeWatch
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.peer_backlog import PeerBacklog
 from tallystick.services.iso.payment.pending_watch import PendingWatch
@@ -71,6 +72,7 @@ class RunningGateway:
     lease: Lease | None
     backlog: PeerBacklog
     witness: RestoreWitness
+    freezes: FreezeWatch
 
     async def run(self) -> None:
         """Run until cancelled or a task fails, and then drain."""
@@ -93,7 +95,7 @@ class RunningGateway:
     async def _run_jobs(self) -> None:
         """Run the jobs that one instance does for all."""
         jobs = self.delivery, self.notifier, self.lost_messages, self.indexer, self.returns
-        await _run_together(job.run() for job in (*jobs, self.backlog) if job is not None)
+        await _run_together(job.run() for job in (*jobs, self.backlog, self.freezes) if job)
 
 
 async def _run_together(jobs: Iterable[Coroutine[object, object, None]]) -> None:

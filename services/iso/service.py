@@ -69,6 +69,7 @@ from tallystick.services.iso.payment.customer_restrictions import CustomerRestri
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.former_accounts import FormerAccounts
+from tallystick.services.iso.payment.freeze_watch import FreezeWatch
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.other_accounts import OtherAccounts
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
@@ -230,6 +231,7 @@ async def _assemble_gateway(
         Lease(database, "iso") if _is_shared(database) else None,
         PeerBacklog(books, vault, routing, metrics),
         witness,
+        FreezeWatch(inquiries.ledger.restrictions, inquiries.ledger.refusals, unix_ms),
     )
 
 
@@ -366,7 +368,7 @@ def _build_ledger_components(
         ),
         FileClaims(duplicate_check, refusals, books.database, vault),
         rules,
-        CustomerRestrictions(wallet, books, reporter.bank),
+        CustomerRestrictions(wallet, books, vault, reporter.bank),
         customers,
         approvals,
         TransactionClaims(wallet, duplicate_check, refusals, books.database, vault),

@@ -402,6 +402,7 @@ class GatewayWorker:
         parts = self._parts
         result = await parts.attempts.assign(payments, rejections)
         rejected = [(row, message) for row, message in payments if row.number in result.rejections]
+        await parts.processor.screen_rejected(rejected, result.rejections)
         await parts.answers.send_final_statuses(
             [(row, message, result.rejections[row.number]) for row, message in rejected]
         )

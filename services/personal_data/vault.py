@@ -29,6 +29,7 @@ from tallystick.common.errors import OperationalError, invariant
 from tallystick.services.personal_data import person_keys as persons
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import (
+    ACCOUNT,
     NAME,
     USER,
     identifiers_for_query,
@@ -268,6 +269,27 @@ class Vault:
         cipher, mark_sets = self.cipher_for_identifiers, [[mark] for mark in marks]
         ids = self.keys.read(lambda keys: persons.find_person_ids(keys, cipher, mark_sets))
         return list(filter(None, ids))
+
+    def find_linked_ids(self, people: Collection[bytes]) -> dict[bytes, set[bytes]]:
+        """Return all ids and ledger accounts of each of these people, by the given id."""
+        cipher, own, other = self.cipher_for_identifiers, persons.PEOPLE, persons.PEOPLE.alias()
+        query = select(own.c.id, other.c.id).join_from(own, other, other.c.one == own.c.one)
+
+        def read(connection: Connection) -> dict[bytes, set[bytes]]:
+            linked = {person: {person} for person in people}
+            for batch in persons.batched(people):
+                pairs = connection.execute(query.where(own.c.id.in_(batch))).all()
+                marks = persons.fetch_identifiers_by_person(
+                    connection, cipher, {row[1] for row in pairs}
+                )
+                accounts = {id_: mark for id_, mark in marks if mark.startswith(ACCOUNT)}
+                for person, id_ in pairs:
+                    linked[person].add(id_)
+                    if id_ in accounts:
+                        linked[person].add(bytes.fromhex(accounts[id_].removeprefix(ACCOUNT)))
+            return linked
+
+        return self.keys.read(read)
 
     def get_user_names(self, people: Collection[PersonId]) -> dict[bytes, str]:
         """Return the user name (the subject of their access token) for each of these person ids,

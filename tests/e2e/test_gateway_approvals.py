@@ -148,7 +148,7 @@ def expire_approvals(patch: pytest.MonkeyPatch) -> None:
 async def test_large_payment_is_screened_and_paid_after_its_approval(net, gateway_dir, monkeypatch):
     screened = []
 
-    def record_screening(_, connection, payer, payments, until_ms):
+    def record_screening(_, connection, payer, payments, until_ms, originals):
         screened.extend(row.key for row, _ in payments)
         return []
 

@@ -19,12 +19,18 @@ from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022 import messages
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.node.api import ledger_reads
 from tallystick.node.api.schemas import IdsResponse
 from tallystick.server.http.credential_store import CredentialStore
 from tallystick.services.books.compliance.screening.lists import ListVersion, activate_list
-from tallystick.services.books.compliance.screening.requests import has_unscreened_requests
+from tallystick.services.books.compliance.screening.requests import (
+    attempt_request_key,
+    has_unscreened_requests,
+    load_requests,
+    outgoing_request_key,
+)
 from tallystick.services.iso import api, worker
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
@@ -38,13 +44,13 @@ from tests.e2e.gateway import build_customer_file, build_message, execute_sql, r
 from tests.work_counts import count_work
 
 PER_BATCH = {
-    "reads": 4,  # approvals, routes, customers, and the other bank's descriptor
+    "reads": 5,  # approvals, routes, customers, the other bank's descriptor, and freezes
     "durable commits": 3,  # the messages, all that precedes their submission, and the responses
-    "statements": 34,
+    "statements": 38,
     "key reads": 6,
     "key statements": 8,
     "decryptions": 1,  # the directory's entry for the other bank
-    "thread jobs": 12,
+    "thread jobs": 13,
     "node requests": 2,  # the lookup of the ids, from one validator, and the submission
 }
 FOLDER_PER_BATCH = {"commits": 1, "statements": 1, "thread jobs": 3, "fsyncs": 3}
@@ -264,3 +270,31 @@ async def test_each_order_gets_its_own_document_with_a_uetr_for_inquiries(payer,
             assert "<TxSts>ACSC<" in await post(
                 request.replace("pacs.008.001.08", "pain.001.001.09")
             )
+
+
+async def read_requested_names(hub, build_key, uetr: str) -> set[str]:
+    key = build_key(hub.gateway.monitor.wallet.account, derive_payment_id("pacs.008", uetr))
+    stored = await hub.database.read(load_requests, hub.gateway.worker._parts.vault, [key])
+    return {party.name for request in stored for party in request.parties}
+
+
+async def test_rejected_payment_is_screened_before_its_rejection_is_reported(payer, tmp_path):
+    uetr = str(uuid.uuid4())
+    async with serve_payer(payer, tmp_path, works=False, hold_back_hits=True) as (hub, _):
+        assert await hub.answers(build_message(uetr).replace("BANKFRPP", "NONEFRPP")) == ["PDNG"]
+        assert "Boulangerie Petit" in await read_requested_names(hub, attempt_request_key, uetr)
+        execute_sql(tmp_path, "UPDATE screening_requests SET is_screened = 1")
+        assert await hub.process_messages() == ["RJCT RC04"]
+
+
+async def test_only_the_paid_message_supplies_a_pending_payments_lost_names(payer, tmp_path):
+    uetr, name = str(uuid.uuid4()), "Boulangerie Petit"
+    message = build_message(uetr, amount="900000.00")
+    copies = message, message.replace(name, "Marta Quill"), message.replace("M-1", "M-2")
+    for number, text in enumerate(copies):  # each with an empty store
+        async with serve_payer(payer, tmp_path / str(number), works=False) as (hub, _):
+            assert await hub.answers(text) == ["PDNG"]
+            names = await read_requested_names(hub, outgoing_request_key, uetr)
+            assert name in names if name in text else not names
+            if text is copies[-1]:
+                await hub.gateway.freezes.refusals.cancel(derive_payment_id("pacs.008", uetr))

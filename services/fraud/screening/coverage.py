@@ -82,6 +82,14 @@ def read_coverage(snapshot: ReadSnapshot, bank: int) -> Coverage:
     return Coverage(attester.account if attester else None, without_rule, fail_open)
 
 
+def is_result_required(snapshot: ReadSnapshot, bank: int, payer: bytes, asset: str) -> bool:
+    """Return whether a rule holds or rejects an account's payments that are not screened."""
+    viewer, query = Viewer("screening", participant=bank), ControlQuery(payer, asset=asset)
+    sets = list_active_limit_sets(snapshot, viewer, query).lines
+    rows = (row for limit_set in sets for row in limit_set.rows)
+    return any(row.measure == SCREENING.number and row.if_missing >= HOLD for row in rows)
+
+
 def lacks_required_list(snapshot: ReadSnapshot, account: bytes) -> bool:
     """Return whether an account is the attester of a bank with a screening rule and no list."""
     bank = lookup_account_bank(snapshot, account)

@@ -12,6 +12,7 @@ from functools import lru_cache
 from secrets import token_bytes
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from msgspec.structs import replace
 from sqlalchemy import Connection, Select, Table, bindparam, exists, select, update
 
 from tallystick.common.clock import unix_ms
@@ -25,6 +26,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, Restrict, Subject
 from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
 from tallystick.services.books.compliance.cases import freezes
+from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
 from tallystick.services.books.compliance.cases.pending_payments import (
     BankPayment,
     find_pending_hits,
@@ -33,6 +35,7 @@ from tallystick.services.books.compliance.cases.pending_payments import (
 )
 from tallystick.services.books.compliance.restrictions import find_customer
 from tallystick.services.books.compliance.screening.hits import Hit, HitState, load_hits
+from tallystick.services.books.compliance.screening.lists import list_versions
 from tallystick.services.books.compliance.screening.requests import (
     extend_request_expiry,
     outgoing_request_key,
@@ -48,11 +51,15 @@ from tallystick.services.books.index.projection.controls import (
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.db.changes import FALLBACK_S, Topic, change_rows
 from tallystick.services.fraud.screening.amount_blocking import AmountBlocking
-from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
-from tallystick.services.fraud.screening.party_names import read_named_parties
+from tallystick.services.fraud.screening.pending_checks import (
+    build_action_id,
+    check_pending_payments,
+    describe_pending_payment,
+)
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.personal_data.person_keys import batched
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
 Control: TypeAlias = Attest | Restrict
@@ -101,6 +108,8 @@ class HitEnforcement:
         self._lists: LoadedLists | None = None
         self._screened_position = -1
         """The last pending payment that was screened against `_lists`."""
+        self._unnamed: dict[bytes, bool] = {}
+        """The payments that lack names, by digest, each with whether it is paused for that."""
         self._has_work = False
 
     async def run(self) -> None:
@@ -163,53 +172,67 @@ class HitEnforcement:
         )
         if not payments:
             return False
-        findings = await self._find_sanctions_matches(bank, lists, payments)
-
-        def write_findings(connection: Connection) -> None:
-            record_findings(connection, self._vault, findings, self._clock_ms())
-            for payment in payments:
-                extend_request_expiry(
-                    connection, outgoing_request_key(payment.payer, payment.id), payment.until_ms
-                )
-
-        if findings:
-            await self._books.database.write_durably(write_findings)
-        else:
-            await self._books.database.write(write_findings)
+        await self._check_payments(bank, payments)
+        await self._books.database.write(_keep_requests, payments)
         self._screened_position = payments[-1].position
         return len(payments) == BATCH_SIZE
 
-    async def _find_sanctions_matches(
-        self, bank: int, lists: LoadedLists, payments: Sequence[BankPayment]
-    ) -> list[Finding]:
-        """Return a finding for each party to these payments that matches a sanctions list."""
-        requests = [describe_pending_payment(bank, payment) for payment in payments]
-        parties = await self._books.run_query(
-            read_named_parties,
-            self._vault,
-            requests,
-            certified_names={},
-            require_payer_name=False,
-            require_payee_name=False,
+    async def _check_payments(self, bank: int, payments: Sequence[BankPayment]) -> set[bytes]:
+        """Screen pending payments, record their hits, and return the digests that may resume."""
+        if self._lists is None:
+            if await self._books.database.read(list_versions, bank):  # they have not been loaded
+                return set()
+            payments = [payment for payment in payments if payment.digest not in self._unnamed]
+            ids = [payment.id for payment in payments]
+            frozen_ids = await self._books.run_query(find_frozen_payments, self._vault, bank, ids)
+            return {payment.digest for payment in payments if payment.id not in frozen_ids}
+        now_ms = self._clock_ms()
+        checks, findings = await check_pending_payments(
+            self._screener, bank, self._lists, self._account, payments, now_ms
         )
-        findings = []
-        for payment, payment_parties in zip(requests, parties, strict=True):
-            blocked_payment = payment.to_blocked(self._clock_ms())
-            for party in lists.expand_free_text_parties(payment_parties.parties):
-                await lists.prefetch_matches(party)
-                if matches := lists.find_matches(party):
-                    findings.append(Finding(bank, party, matches, payment.payer, blocked_payment))
-        return findings
+        if findings:
+            await self._books.database.write_durably(record_findings, self._vault, findings, now_ms)
+        for digest, check in checks.items():
+            awaits_names = self._unnamed.pop(digest, False) or check.awaits_names
+            if awaits_names or check.lacks_message:
+                self._unnamed[digest] = awaits_names
+        return {digest for digest, check in checks.items() if check.may_resume}
+
+    async def _choose_actions(
+        self, bank: int, hits: dict[bytes, dict[bytes, HitState]]
+    ) -> dict[bytes, PauseAction]:
+        """Return the action that each payment needs. Resuming can settle a payment, so it needs a
+        new clear result.
+        """
+        actions = {digest: _choose_pause_action(states.values()) for digest, states in hits.items()}
+        cleared = {digest for digest in actions if actions[digest] is PauseAction.RESUME}
+        resumable = {item for item in cleared if self._applied.get(item) is not PauseAction.RESUME}
+        digests = resumable | (self._unnamed.keys() - (actions.keys() - cleared))
+        actions = {digest: actions[digest] for digest in actions.keys() - resumable}
+        for batch in batched(digests):
+            payments = await self._books.run_query(load_pending_payments, bank, batch)
+            clear_digests = await self._check_payments(bank, payments) if payments else set()
+            for digest in set(batch).difference(payment.digest for payment in payments):
+                self._unnamed.pop(digest, None)
+            for digest in batch:
+                if digest in clear_digests and (digest in cleared or self._unnamed.get(digest)):
+                    actions[digest] = PauseAction.RESUME
+                elif self._unnamed.get(digest):
+                    actions[digest] = PauseAction.PAUSE
+        return actions
 
     async def _enforce_payment_hits(self, bank: int) -> bool:
-        """Pause, resume or end a batch of payments with hits. Return whether more are due."""
+        """Pause, resume or end a batch of payments. Return whether more are due."""
         hits = await self._books.run_query(self._read_pending_hits, bank)
-        actions = {digest: _choose_pause_action(states.values()) for digest, states in hits.items()}
+        actions = await self._choose_actions(bank, hits)
         self._applied = {
             digest: action
             for digest, action in self._applied.items()
             if actions.get(digest) is action
         }
+        for digest, action in self._applied.items():
+            if action is PauseAction.RESUME:
+                self._unnamed.pop(digest, None)
         due_digests = [digest for digest in actions if digest not in self._applied]
         if self._lists is not None and all(
             actions[digest] is PauseAction.RESUME for digest in due_digests
@@ -218,14 +241,8 @@ class HitEnforcement:
         if not due_digests:
             return False
         due_digests.sort(key=lambda digest: actions[digest] is PauseAction.RESUME)
-        # Resuming can settle a payment, so it waits until the lists in force have been applied.
-        payments = [
-            payment
-            for payment in await self._books.run_query(
-                load_pending_payments, bank, due_digests[:BATCH_SIZE]
-            )
-            if actions[payment.digest] is not PauseAction.RESUME or self._is_screened(payment)
-        ]
+        batch = due_digests[:BATCH_SIZE]
+        payments = await self._books.run_query(load_pending_payments, bank, batch)
         if not payments:
             return False
         await self._books.database.write_durably(self._link_hits, bank, payments, hits)
@@ -234,7 +251,9 @@ class HitEnforcement:
         )
         reasons = await self._submit(
             [
-                self._build_pause_attestation(payment, actions[payment.digest])
+                self._build_pause_attestation(
+                    payment, actions[payment.digest], payment.digest in hits
+                )
                 for payment in payments
             ]
         )
@@ -265,7 +284,7 @@ class HitEnforcement:
         for payment in payments:
             linked_ids = connection.scalars(select(BLOCKED.c.hit).filter_by(digest=payment.digest))
             blocked = describe_pending_payment(bank, payment).to_blocked(now_ms)
-            new_ids = hits[payment.digest].keys() - set(linked_ids)
+            new_ids = hits.get(payment.digest, {}).keys() - set(linked_ids)
             findings = [
                 Finding(bank, hit.party, hit.matches, payment.payer, blocked)
                 for hit in load_hits(connection, self._vault, bank, new_ids)
@@ -285,9 +304,6 @@ class HitEnforcement:
                 await self._submit(blocks),
                 harmless=(RejectReason.NOT_PERMITTED, RejectReason.TOO_MANY_RESTRICTIONS),
             )
-
-    def _is_screened(self, payment: BankPayment) -> bool:
-        return self._lists is None or payment.position <= self._screened_position
 
     async def _update_freezes(self, bank: int) -> bool:
         """Submit all freezes that are due to be placed or lifted, and record the results."""
@@ -347,12 +363,16 @@ class HitEnforcement:
             or not self._screener.signatures.find_unsigned_hits(snapshot.connection, bank, [hit.id])
         ]
 
-    def _build_pause_attestation(self, payment: BankPayment, action: PauseAction) -> Attest:
+    def _build_pause_attestation(
+        self, payment: BankPayment, action: PauseAction, has_hit: bool
+    ) -> Attest:
         basis, payer = payment.digest, ZERO
         if payment.is_instruction:
             basis = payment.id
             payer = payment.payer.rjust(len(ZERO), b"\0")
-        return Attest(*self._build_envelope(payer), int(Subject.PAUSE), int(action), basis)
+        draft = Attest(*self._build_envelope(payer), int(Subject.PAUSE), int(action), basis)
+        awaits_names = action is PauseAction.PAUSE and not has_hit
+        return replace(draft, id=build_action_id(payment.digest, awaits_names))
 
     def _build_amount_restrictions(self, payment: BankPayment) -> list[Restrict]:
         """Return what blocks a held payment's amounts, as a hit does when it declines a payment."""
@@ -392,6 +412,12 @@ def _has_enforcement_work(snapshot: ReadSnapshot, now_ms: int) -> bool:
     return bool(snapshot.connection.scalar(query, {"now_ms": now_ms}))
 
 
+def _keep_requests(connection: Connection, payments: Sequence[BankPayment]) -> None:
+    for payment in payments:
+        key = outgoing_request_key(payment.payer, payment.id)
+        extend_request_expiry(connection, key, payment.until_ms)
+
+
 def _record_refusals(
     connection: Connection, payments: Sequence[BankPayment], reasons: Sequence[RejectReason | None]
 ) -> None:
@@ -422,16 +448,6 @@ def _choose_pause_action(states: Collection[HitState]) -> PauseAction:
     if "confirmed" in states:
         return PauseAction.END
     return PauseAction.PAUSE if "open" in states else PauseAction.RESUME
-
-
-def describe_pending_payment(bank: int, payment: BankPayment) -> PaymentToScreen:
-    """Return what screening needs to know about one of the bank's pending payments."""
-    asset = payment.legs[0].asset
-    total_minor = sum(leg.amount_minor for leg in payment.legs if leg.asset == asset)
-    payees = tuple(leg.payee for leg in payment.legs)
-    return PaymentToScreen(
-        payment.digest, bank, payment.payer, payment.id, payees, asset, total_minor
-    )
 
 
 def require_accepted(

@@ -9,6 +9,7 @@ keys, so romanization variants are found, but typing errors are not.
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from itertools import combinations
 from typing import Final
 
 from tallystick.services.fraud.screening.entries import BIC8, ListEntry
@@ -23,6 +24,9 @@ many letters. Shorter acronyms, and the names of vessels, are too often ordinary
 _INSIGNIFICANT_WORDS: Final = PARTICLES | LEGAL_FORMS | TITLES
 _BIC11: Final = 11
 _WORD: Final = re.compile(r"[^\W_]+(?:['’][^\W_]+)*")
+_IDENTIFIER: Final = re.compile(r"[^\W_]{8,}")
+_LINE_BREAK: Final = re.compile(r"\n|\b(?:c/o|care of|attn)\b([^,\n]*)", re.IGNORECASE)
+_TWO_WORDS: Final = re.compile(r"[^\W\d_]{2}[\W_]+[^\W_]|[^\W_][\W_]+[^\W\d_]{2}")
 
 
 class PhraseFinder:
@@ -32,6 +36,8 @@ class PhraseFinder:
         self._names_by_key: dict[str, set[int]] = defaultdict(set)
         self._required_counts: list[int] = []
         """For each name, how many of its words a phrase must have."""
+        self._whole_names: set[frozenset[str]] = set()
+        """The words of each name of a person or organization. Vessels are named after places."""
         self._single_words: set[str] = set()
         self._identifiers: set[str] = set()
         for entry in entries:
@@ -63,14 +69,36 @@ class PhraseFinder:
                 phrases.append(word.group())
         return list(dict.fromkeys(phrases))
 
+    def find_whole_names(self, fields: str, *others: "PhraseFinder") -> list[str]:
+        """Return the listed identifiers in NUL-separated fields, and the phrases that have every
+        word of a longer name, spelled as listed. Addresses are full of partial and similar names,
+        so a name of two words must also fill a line, or follow "c/o".
+        """
+        finders, phrases = (self, *others), []
+        for word in _IDENTIFIER.findall(fields):
+            identifier = (word[:BIC8] if len(word) == _BIC11 else word).upper()
+            phrases += [word for finder in finders if identifier in finder._identifiers]
+        for text in filter(_TWO_WORDS.search, fields.split("\0")):
+            for phrase in self.find_phrases(text, *others):
+                words = [word.text for word in _list_significant_words(phrase)]
+                spans = combinations(range(len(words) + 1), 2)
+                runs = {frozenset(words[start:end]) for start, end in spans}
+                lines = map(_list_significant_words, filter(None, _LINE_BREAK.split(text)))
+                whole_lines = {frozenset(word.text for word in line) for line in lines}
+                runs = {run for run in runs if len(run) > 2 or run in whole_lines}
+                phrases += [phrase for finder in finders if runs & finder._whole_names]
+        return list(dict.fromkeys(phrases))
+
     def _is_listed_word(self, word: str) -> bool:
         """Return whether a word is a whole name, or a BIC, LEI or IBAN on a list."""
         identifier = word[:BIC8] if len(word) == _BIC11 else word
         return word in self._single_words or (len(word) >= BIC8 and identifier in self._identifiers)
 
     def _add_name(self, name: str, entry: ListEntry) -> None:
-        keys = _significant_phonetic_keys(name)
-        if len(keys) > 1:
+        significant = _list_significant_words(name)
+        if len(keys := {word.sound for word in significant}) > 1:
+            if entry.kind not in ("vessel", "aircraft"):
+                self._whole_names.add(frozenset(word.text for word in significant))
             # A person's middle names are often left out.
             required = max(2, (len(keys) + 1) // 2) if entry.kind == "person" else len(keys)
             for key in keys:
@@ -106,12 +134,16 @@ class PhraseFinder:
 
 
 def _significant_phonetic_keys(text: str) -> frozenset[str]:
-    """Return the phonetic keys of the words, without particles, initials, titles or legal forms."""
-    return frozenset(
-        word.sound
+    return frozenset(word.sound for word in _list_significant_words(text))
+
+
+def _list_significant_words(text: str) -> list[Word]:
+    """Return the words, without particles, initials, titles or legal forms."""
+    return [
+        word
         for word in normalize_name(text, _parse_unabbreviated_word).words
         if (len(word.text) > 1 or word.text.isdigit()) and word.text not in _INSIGNIFICANT_WORDS
-    )
+    ]
 
 
 def _parse_unabbreviated_word(text: str) -> Word:

@@ -92,6 +92,12 @@ async def _screen_payments_at_positions(
         await books.database.write_durably(record_findings, screener.vault, findings, unix_ms())
 
 
+def find_unscreened_positions(snapshot: ReadSnapshot, bank: int, positions: set[int]) -> set[int]:
+    """Return those of the payments at these positions that were ordered without a result."""
+    first_legs = [legs[0] for legs in _read_legs(snapshot, positions).values()]
+    return _select_unscreened(snapshot, bank, first_legs)
+
+
 def _describe_payment(bank: int, legs: Sequence[Row[Any]]) -> PaymentToScreen:
     """Describe an ordered payment. Only its parties are needed, so it has no digest or amount."""
     payees = tuple({leg.payee for leg in legs} - {legs[0].payer})

@@ -21,6 +21,7 @@ from tallystick.services.books.compliance.screening.lists import (
     compute_lists_digest,
     load_list_content,
 )
+from tallystick.services.books.compliance.screening.requests import DOCUMENT_PREFIX, OTHER_FIELDS
 from tallystick.services.db.connections import Database
 from tallystick.services.fraud.screening.embargoes import build_embargo_match
 from tallystick.services.fraud.screening.entries import decode_entries
@@ -33,6 +34,8 @@ CACHED_NAMES_MAX: Final = 500_000
 CLEAR_ENTRIES_MAX: Final = 200_000
 """Maximum number of directory entries that are remembered as clear, at about 200 bytes each."""
 DETAIL_CHARACTERS_MAX: Final = 1_000
+DOCUMENT_CHARACTERS_MIN: Final = 8
+"""A shorter number in a message too often equals a listed one from another register."""
 DIRECTORY_ROLES: Final = ("customer", "payee")
 """The roles of parties whose details the bank itself has entered."""
 
@@ -84,12 +87,15 @@ class LoadedLists:
                 expanded.append(party)
                 continue
             finder, *other_finders = self._phrases
-            for phrase in finder.find_phrases(party.name, *other_finders):
+            is_free_text = party.party_type != OTHER_FIELDS
+            find = finder.find_phrases if is_free_text else finder.find_whole_names
+            role = REMITTANCE_TEXT if is_free_text else OTHER_FIELDS
+            for phrase in find(party.name, *other_finders):
                 is_identifier = any(
                     index.lookup_identifier(phrase.upper()) for index in self._indexes
                 )
                 identifiers = (phrase.upper(),) if is_identifier else ()
-                expanded.append(ScreenedParty(phrase, REMITTANCE_TEXT, identifiers=identifiers))
+                expanded.append(ScreenedParty(phrase, role, identifiers=identifiers))
         return expanded
 
     def find_matches(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
@@ -108,6 +114,10 @@ class LoadedLists:
             for index in self._indexes
             for match in index.lookup_identifier(identifier)
         ]
+        for identifier in party.identifiers:
+            number = identifier.removeprefix(DOCUMENT_PREFIX)
+            if number != identifier and sum(map(str.isalnum, number)) >= DOCUMENT_CHARACTERS_MIN:
+                identifier_matches += self.match_document(number)
         location_matches = [
             self._embargoes[code] for code in party.locations if code in self._embargoes
         ]

@@ -109,9 +109,14 @@ def normalize_account(account: Account | None) -> Account | None:
     """Return the account with an IBAN if its other identification is one, however it is spaced."""
     if account is None or account.iban or not account.number:
         return account
-    iban = compact_iban(account.number)
-    is_iban = _IBAN.fullmatch(iban) is not None and find_iban_error(iban) is None
-    return replace(account, iban=iban, number=None) if is_iban else account
+    iban = parse_iban(account.number)
+    return replace(account, iban=iban, number=None) if iban else account
+
+
+def parse_iban(number: str) -> str:
+    """Return an account number in electronic format if it is an IBAN, or else ""."""
+    iban = compact_iban(number)
+    return iban if _IBAN.fullmatch(iban) and find_iban_error(iban) is None else ""
 
 
 def _extract_party_identifiers(content: Content) -> list[list[str]]:

@@ -1,16 +1,17 @@
-"""Stops the payments of an ordering customer whose ledger account is restricted.
+"""Stops the payments of an ordering customer who is frozen, or whose account is restricted.
 
 The gateway pays from the bank's account, so the ledger never sees the customer and cannot apply
 their restrictions itself.
 """
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
 from tallystick.services.books.compliance.restrictions import list_active_restrictions
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
@@ -23,6 +24,8 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.payment.duplicate_check import CONCURRENT_LOOKUPS_MAX
 from tallystick.services.iso.payment.routing import BEHIND_MS_MAX
+from tallystick.services.personal_data.person_keys import ID_BYTES
+from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 
@@ -36,8 +39,22 @@ _UNKNOWN: Final = Verdict(
 class CustomerRestrictions:
     """Reads the restrictions on one bank's accounts."""
 
-    def __init__(self, wallet: Wallet, books: Books, bank: int) -> None:
-        self._wallet, self._books, self._bank = wallet, books, bank
+    def __init__(self, wallet: Wallet, books: Books, vault: Vault, bank: int) -> None:
+        self._wallet, self.books, self.vault, self.bank = wallet, books, vault, bank
+
+    async def find_frozen(self, ids: Collection[bytes]) -> dict[bytes, Verdict]:
+        """Return the status of each of these stored payments whose customer is frozen."""
+        frozen = await self.books.run_query(find_frozen_payments, self.vault, self.bank, ids)
+        return await self.confirm_freezes(frozen)
+
+    async def confirm_freezes(self, frozen: Mapping[bytes, set[bytes]]) -> dict[bytes, Verdict]:
+        """Return these payments' statuses, unless the ledger has lifted their freezes since."""
+        causes = {cause for group in frozen.values() for cause in group}
+        declined = ledger_rejection_status(RejectReason.DECLINED)
+        verdicts = {person: declined for person in causes if len(person) == ID_BYTES}
+        accounts = set(map(AccountId, causes - verdicts.keys()))
+        verdicts.update((await self.find_restricted_payers(accounts)).items())
+        return {id_: verdicts[cause] for id_ in frozen for cause in frozen[id_] & verdicts.keys()}
 
     async def find_restricted_payers(
         self, accounts: Collection[AccountId]
@@ -50,7 +67,7 @@ class CustomerRestrictions:
                 try:
                     controls = await self._wallet.controls(account)
                 except WalletError:  # for example, the token may only submit
-                    return await self._books.run_query(self._check_indexed_restrictions, account)
+                    return await self.books.run_query(self._check_indexed_restrictions, account)
             return _status_for_flags(restriction.flags for restriction in controls.restrictions)
 
         verdicts = await asyncio.gather(*map(check_account, accounts))
@@ -63,7 +80,7 @@ class CustomerRestrictions:
     ) -> Verdict | None:
         if self._wallet.now_ms() - snapshot.as_of.time_ms > BEHIND_MS_MAX:
             return _UNKNOWN
-        viewer = Viewer("gateway", participant=self._bank)
+        viewer = Viewer("gateway", participant=self.bank)
         page = list_active_restrictions(snapshot, viewer, ControlQuery(account, limit=LIMIT_MAX))
         return _status_for_flags(restriction.flags for restriction in page.lines)
 

@@ -15,6 +15,7 @@ from collections.abc import AsyncGenerator, Coroutine, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, tzinfo
+from functools import partial
 from typing import Protocol
 
 from tallystick.common.errors import OperationalError
@@ -31,13 +32,14 @@ from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.payment_status import (
     AWAITS_APPROVAL,
     BANK_UNREACHABLE,
+    HELD,
     PENDING,
     Verdict,
     gateway_rejection_status,
 )
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals, status_for_approval
 from tallystick.services.iso.payment.approval_stage import ApprovalStage
-from tallystick.services.iso.payment.customer_check import CustomerCheck, OutgoingPayment
+from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.duplicate_check import (
     CONCURRENT_LOOKUPS_MAX,
@@ -47,6 +49,7 @@ from tallystick.services.iso.payment.duplicate_check import (
 from tallystick.services.iso.payment.early_payments import should_accept_early
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.ledger_status import LedgerStatus, ResolvedPayment
+from tallystick.services.iso.payment.lost_records import LostRecords
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.pacs008_builder import build_pacs008
 from tallystick.services.iso.payment.payment_records import store_signed
@@ -133,6 +136,7 @@ class PaymentProcessor:
             self.statuses,
             database,
             ledger.approvals,
+            ledger.restrictions,
             give_up_ms,
         )
         self._approval_stage = ApprovalStage(ledger.approvals, ledger.signing)
@@ -142,6 +146,9 @@ class PaymentProcessor:
         self._writer = writer
         self._zone = zone
         self._screening = screening
+        self.screen_rejected = partial(screening.screen_rejected, ledger.wallet.account)
+        deliver = None if sender is None else partial(self._deliver_messages, sender)
+        self._lost = LostRecords(ledger.wallet, self.statuses, ledger.customers, screening, deliver)
 
     async def pay(
         self, payments: Sequence[PaymentWithRow]
@@ -174,7 +181,7 @@ class PaymentProcessor:
                         if number in digests and verdict.is_final
                     }
                 )
-                yield verdicts
+                yield await self.screen_rejected(payments, verdicts)
 
     async def _route_in_advance(
         self, payments: Sequence[PaymentWithRow]
@@ -231,6 +238,7 @@ class PaymentProcessor:
         ]
         jobs.append(self._report_unpaid([*refusals, *unapproved], lookup_ms, report))
         jobs.append(self._submitter.submit(signed, report))
+        jobs.append(self._lost.recover(on_ledger, used))
         task = asyncio.create_task(_run_concurrently(jobs))
         task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
@@ -331,17 +339,7 @@ class PaymentProcessor:
         self, routed: Sequence[RoutedPayment], unpayable: list[tuple[PaymentWithRow, Verdict]]
     ) -> list[RoutedPayment]:
         """Add the payments that a customer limit rejects to `unpayable`, and return the others."""
-        exponents = self._wallet.terms.exponents
-        payments = [
-            OutgoingPayment(
-                item.row.key,
-                item.message,
-                item.amount,
-                exponents[item.amount.currency],
-                item.terms.may_hold,
-            )
-            for item in routed
-        ]
+        payments = [payment.describe(self._wallet.terms.exponents) for payment in routed]
         customers = self._ledger.customers
         rejections, unsaved = await customers.find_rejections(self._wallet.account, payments)
         accepted = []
@@ -424,7 +422,11 @@ class PaymentProcessor:
         returns = [
             (payment, payment.route.original) for payment in routed if payment.route.original
         ]
-        stopped = []
+        ids = [payment.row.key for payment, _ in returns]
+        frozen = await self._ledger.restrictions.find_frozen(ids) if ids else {}
+        # A rejection would use up the id, so that the payment could never be returned.
+        stopped = [((item.row, item.message), HELD) for item in routed if item.row.key in frozen]
+        returns = [(item, original) for item, original in returns if item.row.key not in frozen]
         for start in range(0, len(returns), CONCURRENT_LOOKUPS_MAX):
             batch = returns[start : start + CONCURRENT_LOOKUPS_MAX]
             reserve = self._ledger.returns.reserve

@@ -24,9 +24,21 @@ def store_signed(
 
     Returns the numbers of the messages that must not be submitted, and the requests' keys.
     """
-    until_ms = max(payment.until_ms for payment in payments)
     open_ids = message_store.lock_unsigned_messages(connection, (item.row.key for item in payments))
     payments = [payment for payment in payments if payment.row.key in open_ids]
+    keys = store_records(connection, screening, payer, payments, postponed_ids)
+    return message_store.store_signed(connection, signed, list(open_ids)), keys
+
+
+def store_records(
+    connection: Connection,
+    screening: MessageScreening,
+    payer: bytes,
+    payments: Sequence[RoutedPayment],
+    postponed_ids: Collection[bytes] = (),
+) -> list[bytes]:
+    """Store the payments' customers, evidence and screening requests, and return those keys."""
+    until_ms = max((payment.until_ms for payment in payments), default=0)
     add_customer_payments(connection, [item.customer for item in payments if item.customer])
     interbank_store.upsert_rows(connection, [item.evidence for item in payments if item.evidence])
     ids_by_key = {outgoing_request_key(payer, id_): id_ for id_ in postponed_ids}
@@ -39,5 +51,7 @@ def store_signed(
         for payment in payments
         if not payment.needs_approval and payment.row.key not in requested_ids
     ]
-    keys = screening.add_outgoing_requests(connection, payer, messages, until_ms)
-    return message_store.store_signed(connection, signed, list(open_ids)), keys
+    unapproved = [(item.row, item.message) for item in payments if item.needs_approval]
+    screening.add_attempts(connection, payer, unapproved)
+    originals = {item.row.key: item.route.original_parties for item in payments}
+    return screening.add_outgoing_requests(connection, payer, messages, until_ms, originals)

@@ -7,6 +7,7 @@ from typing import Protocol
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.wire.ids import AccountId
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.iso.messages.payment_status import (
     Verdict,
 )
@@ -34,6 +35,8 @@ class Route:
     """For a return, the payment that is returned."""
     customer: AccountId | None = None
     """The ordering customer's own ledger account at this bank, if the directory lists one."""
+    original_parties: tuple[ScreenedParty, ...] = ()
+    """For a return, the parties of the original, who are screened with it."""
 
 
 class Routing(Protocol):

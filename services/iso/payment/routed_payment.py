@@ -1,5 +1,6 @@
 """A payment between its routing and its signature."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from tallystick.network.iso20022.messages import Message
@@ -7,6 +8,7 @@ from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.digest import ZERO
 from tallystick.services.books.database.store.approvals import StoredApproval
 from tallystick.services.books.database.store.customer_payments import CustomerPayment
+from tallystick.services.iso.payment.customer_check import OutgoingPayment
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.store import interbank_store, message_store
@@ -29,6 +31,11 @@ class RoutedPayment:
     """The record of its customer, if that is not stored yet."""
     evidence: interbank_store.Row | None = None
     """Its message with the acknowledgement of the payee's bank, which is not stored yet."""
+
+    def describe(self, exponents: Mapping[str, int]) -> OutgoingPayment:
+        """Return what the check of its customer's limits needs."""
+        exponent, may_hold = exponents[self.amount.currency], self.terms.may_hold
+        return OutgoingPayment(self.row.key, self.message, self.amount, exponent, may_hold)
 
     @property
     def until_ms(self) -> int:

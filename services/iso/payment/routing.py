@@ -21,6 +21,9 @@ from tallystick.network.iso20022.values import (
     Underlying,
 )
 from tallystick.network.wire.ids import AccountId
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.books.compliance.screening.requests import LOST_NAMES
+from tallystick.services.books.compliance.screening.stopped_payments import find_ordered_returns
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.books.queries.name_lookup import bank_name, load_parties_by_account
@@ -32,10 +35,15 @@ from tallystick.services.iso.messages.payment_status import (
     gateway_rejection_status,
 )
 from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
-from tallystick.services.iso.payment.payment_lookup import describe_gap, find_settled_by_uetr
+from tallystick.services.iso.payment.payment_lookup import (
+    describe_gap,
+    find_indexed_use,
+    find_settled_by_uetr,
+)
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.screening.delivery_gate import is_return_allowed
-from tallystick.services.iso.store.interbank_store import Key, Side
+from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_messages, fetch_rows
 from tallystick.services.personal_data.identifiers import account_number_identifier, iban_identifier
 from tallystick.services.personal_data.payee_directory import find_entries
 from tallystick.services.personal_data.payee_entry import bic_identifier
@@ -200,7 +208,17 @@ class DirectoryRouter:
         credit = key, original.payer, original.position
         if not is_return_allowed(snapshot, self._vault, self._bank, *credit):
             return Verdict(PENDING, None, "The original payment has not been delivered yet.")
-        return Route(AccountId(original.payer), bank, original=original)
+        route = Route(AccountId(original.payer), bank, original=original)
+        ordered = find_ordered_returns(snapshot.connection, self._bank, [original.id])
+        if (original.payer, original.id) in ordered:
+            return route
+        parties: tuple[ScreenedParty, ...] = ()
+        use = find_indexed_use(snapshot, original.payer, original.id)
+        if use is None or any(use.request or b""):
+            rows = list(fetch_rows(snapshot.connection, [key]).values())
+            stored = next(iter(decrypt_messages(self._vault, rows)), None)
+            parties = extract_parties(stored.document) if stored else (LOST_NAMES,)
+        return replace(route, original_parties=parties)
 
     def _extract_target(self, message: Message) -> Target:
         match message.content:

@@ -1,41 +1,41 @@
 """Extracts every person, organization and bank that a payment message names, for screening.
 
 It reads the canonical document instead of the parsed content, which omits ultimate parties,
-intermediaries and a return's chain. Of an address, only the country is extracted.
+intermediaries and a return's chain. `screened_fields` says how each field is treated.
 
 Only a document's markup is parsed, once for all documents that share it. Each text is replaced
 by its index, so the result says where the parties' fields are and holds none of their values.
 """
 
 import re
+from collections.abc import Iterator
 from functools import lru_cache
 from html import unescape
+from itertools import groupby
 from typing import Final, NamedTuple
 from xml.etree.ElementTree import Element, fromstring
 
 from tallystick.network.country_names import find_country_code
 from tallystick.services.books.compliance.screening.hits import REMITTANCE_TEXT, ScreenedParty
-from tallystick.services.personal_data.identifiers import account_number_identifier, iban_identifier
+from tallystick.services.books.compliance.screening.requests import DOCUMENT_PREFIX, OTHER_FIELDS
+from tallystick.services.iso.messages.data_subjects import parse_iban
+from tallystick.services.iso.screening.screened_fields import (
+    ACCOUNTS,
+    EXEMPT_TAGS,
+    EXTENSIONS,
+    FREE_TEXT,
+    LABELS,
+    ROLES,
+)
+from tallystick.services.personal_data.identifiers import (
+    account_number_identifier,
+    iban_identifier,
+    name_identifier,
+)
 from tallystick.services.personal_data.payee_entry import bic_identifier
 
-_ROLES: Final = {
-    "Dbtr": "debtor",
-    "Cdtr": "creditor",
-    "UltmtDbtr": "ultimate debtor",
-    "UltmtCdtr": "ultimate creditor",
-    "InitgPty": "initiating party",
-    "Invcr": "invoicer",
-    "Invcee": "invoicee",
-    "DbtrAgt": "debtor agent",
-    "CdtrAgt": "creditor agent",
-    "InstgAgt": "instructing agent",
-    "InstdAgt": "instructed agent",
-    "FwdgAgt": "forwarding agent",
-    **{f"IntrmyAgt{number}": "intermediary agent" for number in (1, 2, 3)},
-    **{f"PrvsInstgAgt{number}": "previous instructing agent" for number in (1, 2, 3)},
-}
 _BICS: Final = ("BICFI", "BIC", "AnyBIC", "BICOrBEI")
-_FREE_TEXT: Final = ("Ustrd", "AddtlRmtInf", "InstrInf", "InstrForDbtrAgt", "AddtlInf")
+_COUNTRIES: Final = ("Ctry", "CtryOfRes")
 _TEXT: Final = re.compile(r">([^<>]+)<")
 CACHED_MARKUP_MAX: Final = 8_000
 """Length of the longest markup whose fields are cached. A typical pacs.008 has 1,500 characters."""
@@ -52,25 +52,39 @@ class _PartyFields(NamedTuple):
     """
     countries: list[int]
     address_lines: list[int]
+    documents: list[int]
+
+
+class _Layout(NamedTuple):
+    """Where a document's texts are. Each inner list is one text, which may span several fields."""
+
+    parties: list[_PartyFields]
+    free_texts: list[list[int]]
+    other_texts: list[list[int]]
+    attributes: list[str]
 
 
 def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
-    """Return the parties that have a name or an identifier, each once, in its first role.
+    """Return the parties that have a name, identifier or country, each once, in its first role.
 
-    The message's free text, if it has any, follows as one party with the role `REMITTANCE_TEXT`.
+    The message's remaining texts follow as parties with the role `REMITTANCE_TEXT`.
     """
     parts = _TEXT.split(canonical.decode())
     texts = ["", *(map(unescape, parts[1::2]) if b"&" in canonical else parts[1::2])]
     markup = "\0".join(parts[::2])
     locate = _locate_cached if len(markup) <= CACHED_MARKUP_MAX else _locate_fields
-    party_fields, free_text = locate(markup)
+    layout = locate(markup)
     parties: dict[object, ScreenedParty] = {}
-    for fields in party_fields:
+    for fields in layout.parties:
         party = _build_party(fields, texts)
-        if party.name or party.identifiers:
+        if party.name or party.mark:
             parties.setdefault((party.identity, party.identifiers, party.locations), party)
-    if text := " ".join([texts[index] for index in free_text]).strip():
-        parties[REMITTANCE_TEXT] = ScreenedParty(text, REMITTANCE_TEXT)
+    for indexes in layout.free_texts:
+        if text := " ".join([texts[index] for index in indexes]).strip():
+            parties[text] = ScreenedParty(text, REMITTANCE_TEXT)
+    others = ["\n".join([texts[index] for index in indexes]) for indexes in layout.other_texts]
+    if text := "\0".join([*others, *layout.attributes]):
+        parties[None] = ScreenedParty(text, REMITTANCE_TEXT, party_type=OTHER_FIELDS)
     return tuple(parties.values())
 
 
@@ -78,6 +92,8 @@ def _build_party(fields: _PartyFields, texts: list[str]) -> ScreenedParty:
     values = [texts[index] for index in fields.values]
     name, bic, lei, birth_date, iban, number, bank_bic, system, member = values
     mark = ""
+    if number and not iban:
+        iban = parse_iban(number)
     if iban:
         mark = iban_identifier(iban)
     elif number and (bank_bic or (system and member)):  # like `data_subjects.bank_identifier`
@@ -89,22 +105,48 @@ def _build_party(fields: _PartyFields, texts: list[str]) -> ScreenedParty:
         parts = texts[index], texts[index].rpartition(",")[2]
         countries.update(find_country_code(part) or "" for part in parts if len(part.strip()) > 2)
     identifiers, locations = tuple(filter(None, (iban, bic, lei))), tuple(sorted(countries - {""}))
+    identifiers += tuple(DOCUMENT_PREFIX + texts[index] for index in fields.documents)
+    if not (name or mark) and (identifiers or locations):
+        mark = name_identifier(" ".join((fields.role, *identifiers, *locations)))
     return ScreenedParty(name, fields.role, mark, identifiers, birth_date, locations=locations)
 
 
-def _locate_fields(markup: str) -> tuple[list[_PartyFields], list[int]]:
-    """Return the fields of each party and the free text, for markup with NUL in place of texts."""
+def _locate_fields(markup: str) -> _Layout:
+    """Return the layout of markup with NUL in place of texts."""
     # Renaming the namespace declaration leaves the tags unqualified.
     first, *others = markup.replace(" xmlns=", " ns=", 1).split("\0")
     numbered = "".join(f">{index}<{part}" for index, part in enumerate(others, 1))
     root = fromstring(first + numbered)  # noqa: S314  # the gateway wrote it, without a DTD
-    parties = [
-        _locate_party(parent, element)
-        for parent in root.iter()
-        for element in parent
-        if element.tag in _ROLES
-    ]
-    return parties, _list_indexes(root, *_FREE_TEXT)
+    parties = [party for parent in root.iter() for party in _iter_parties(parent)]
+    layout = _Layout(parties, [_list_indexes(root, *FREE_TEXT)], [], [])
+    located = {0, *layout.free_texts[0]}
+    for party in parties:
+        located.update(party.values[:3], party.values[4:5], party.countries)
+    extended = {item for tag in EXTENSIONS for part in root.iter(tag) for item in part.iter()}
+    for tag, elements in groupby(root.iter(), lambda element: element.tag):
+        indexes = []
+        for element in elements:
+            if element in extended:
+                layout.attributes.extend(element.attrib.values())
+            if element in extended or tag not in EXEMPT_TAGS:
+                indexes += [int(element.text or 0), int(element.tail or 0)]
+        if indexes := [index for index in indexes if index not in located]:
+            if tag in _COUNTRIES:
+                parties.append(_PartyFields("reported country", False, (0,) * 9, indexes, [], []))
+            is_label = tag.rpartition("}")[2] in LABELS  # an extension has its own namespace
+            (layout.free_texts if is_label else layout.other_texts).append(indexes)
+    return layout
+
+
+def _iter_parties(parent: Element) -> Iterator[_PartyFields]:
+    """Yield the parties among an element's children, and the holders of accounts without one."""
+    for element in parent:
+        tag, holder = element.tag, element.tag.removesuffix("Acct")
+        is_choice = tag in ("Pty", "Agt") and parent.tag in ROLES
+        if (tag in ROLES and not is_choice) or (tag.isalnum() and element.find("Adr") is not None):
+            yield _locate_party(parent, element)
+        elif tag in ACCOUNTS and parent.find(holder) is None:
+            yield _locate_party(parent, Element(holder))
 
 
 _locate_cached: Final = lru_cache(maxsize=128)(_locate_fields)
@@ -124,8 +166,11 @@ def _locate_party(parent: Element, party: Element) -> _PartyFields:
         _find_index(bank, "MmbId"),
     )
     is_bank = party.find(".//FinInstnId") is not None
-    countries, lines = _list_indexes(party, "Ctry", "CtryOfRes"), _list_indexes(party, "AdrLine")
-    return _PartyFields(_ROLES[party.tag], is_bank, values, countries, lines)
+    countries, lines = _list_indexes(party, *_COUNTRIES), _list_indexes(party, "AdrLine")
+    paths = ".//OrgId/Othr/Id", ".//PrvtId/Othr/Id", "TaxId", "RegnId"
+    documents = [int(item.text or 0) for path in paths for item in party.iterfind(path)]
+    role = ROLES.get(party.tag, f"party in {party.tag}")
+    return _PartyFields(role, is_bank, values, countries, lines, documents)
 
 
 def _find_index(element: Element | None, *tags: str) -> int:

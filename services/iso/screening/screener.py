@@ -5,7 +5,7 @@ whether it must wait before it reports a rejection or delivers a message.
 """
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from sqlalchemy import Connection
@@ -13,16 +13,21 @@ from sqlalchemy import Connection
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.books.compliance.screening import hits
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.lists import (
     SILENT_MS,
     list_versions,
     load_progress,
 )
 from tallystick.services.books.compliance.screening.requests import (
+    LOST_NAMES,
     ScreeningRequest,
     add_requests,
+    attempt_request_key,
     find_unscreened_keys,
+    load_requests,
     outgoing_request_key,
+    split_request_key,
 )
 from tallystick.services.books.compliance.screening.signed_log import read_policy
 from tallystick.services.books.compliance.screening.stopped_payments import find_undecided_ids
@@ -66,18 +71,14 @@ class MessageScreening:
         """
         if not self._holds_back_hits or not rows:
             return set()
-        keys = [outgoing_request_key(payer, row.key) for row in rows]
+        keys = _list_request_keys(payer, rows)
         if await self._database.read(self._count_pending, keys):
             await self._wait_until_screened(keys)
 
         def read_undecided(connection: Connection) -> set[int]:
             ids = find_undecided_ids(connection, payer, [row.key for row in rows])
-            unscreened_keys = find_unscreened_keys(connection, keys)
-            return {
-                row.number
-                for row, key in zip(rows, keys, strict=True)
-                if row.key in ids or key in unscreened_keys
-            }
+            ids.update(split_request_key(key)[1] for key in find_unscreened_keys(connection, keys))
+            return {row.number for row in rows if row.key in ids}
 
         return await self._database.read(read_undecided)
 
@@ -91,15 +92,53 @@ class MessageScreening:
         rejected = [row for row in rows if row.number in numbers]
         return verdicts | dict.fromkeys(await self.find_undecided(payer, rejected), HELD)
 
+    async def screen_rejected(
+        self,
+        payer: bytes,
+        payments: Sequence[tuple[MessageRow, Message]],
+        verdicts: dict[int, Verdict],
+    ) -> dict[int, Verdict]:
+        """Have the payments screened that were rejected without a request, because a bank must
+        report attempts. Return the statuses like `withhold_rejections`.
+        """
+        numbers = {number for number, verdict in verdicts.items() if verdict.status == REJECTED}
+        rejected = [item for item in payments if item[0].number in numbers and not item[0].signed]
+        if rejected and (rejected := await self._database.read(self._select_new, payer, rejected)):
+            await self._database.write_durably(self.add_attempts, payer, rejected)
+        return await self.withhold_rejections(payer, (row for row, _ in rejected), verdicts)
+
+    def add_attempts(
+        self, connection: Connection, payer: bytes, payments: Sequence[tuple[MessageRow, Message]]
+    ) -> None:
+        """Store the parties of payments that are not submitted, unless they are stored already."""
+        requests = [
+            self._build_request(attempt_request_key(payer, row.key), row, message, self._now_ms())
+            for row, message in self._select_new(connection, payer, payments)
+        ]
+        add_requests(connection, self._vault, requests)
+
+    def find_unnamed_ids(
+        self, connection: Connection, payer: bytes, ids: Sequence[bytes]
+    ) -> set[bytes]:
+        """Return those of these payments whose names screening needs, and does not have."""
+        if not list_versions(connection, self._bank):
+            return set()
+        keys = [outgoing_request_key(payer, id_) for id_ in ids]
+        stored = load_requests(connection, self._vault, keys)
+        named = (item for item in stored if item.is_readable and LOST_NAMES not in item.parties)
+        return set(ids) - {split_request_key(request.key)[1] for request in named}
+
     def add_outgoing_requests(
         self,
         connection: Connection,
         payer: bytes,
         payments: Sequence[tuple[MessageRow, Message]],
         until_ms: int,
+        originals: Mapping[bytes, tuple[ScreenedParty, ...]],
     ) -> list[bytes]:
         """Store these payments' parties, and return the keys of the requests. Call this in the
         transaction that stores the signed payments, so that each of them has a request.
+        `originals` has the parties of the payment that each one returns, by its id.
 
         Raises:
             SubjectErased: A payment can have no request, and would settle unscreened.
@@ -107,14 +146,8 @@ class MessageScreening:
         if not payments or not list_versions(connection, self._bank):
             return []
         requests = [
-            ScreeningRequest(
-                outgoing_request_key(payer, row.key),
-                self._bank,
-                payer,
-                None,
-                until_ms,
-                split_subject_ids(row.people),
-                extract_parties(message.canonical),
+            self._build_request(
+                outgoing_request_key(payer, row.key), row, message, until_ms, *originals[row.key]
             )
             for row, message in payments
         ]
@@ -128,6 +161,28 @@ class MessageScreening:
         """Wait until these requests are screened, if there are more than `UNWAITED_MAX`."""
         if len(keys) > UNWAITED_MAX:
             await self._wait_until_screened(keys)
+
+    def _select_new(
+        self, connection: Connection, payer: bytes, payments: Sequence[tuple[MessageRow, Message]]
+    ) -> list[tuple[MessageRow, Message]]:
+        if not payments or not list_versions(connection, self._bank):
+            return []
+        keys = _list_request_keys(payer, [row for row, _ in payments])
+        stored = load_requests(connection, self._vault, keys)
+        ids = {split_request_key(request.key)[1] for request in stored}
+        return [payment for payment in payments if payment[0].key not in ids]
+
+    def _build_request(
+        self, key: bytes, row: MessageRow, message: Message, until_ms: int, *original: ScreenedParty
+    ) -> ScreeningRequest:
+        parties = extract_parties(message.canonical)
+        # A return that names both customers does not depend on its original's message.
+        if LOST_NAMES not in original or {"debtor", "creditor"} - {
+            item.role for item in parties if item.name
+        }:
+            parties += original
+        payer, people = split_request_key(key)[0], split_subject_ids(row.people)
+        return ScreeningRequest(key, self._bank, payer, None, until_ms, people, parties)
 
     async def _wait_until_screened(self, keys: Sequence[bytes]) -> None:
         """Wait until the fraud service has screened these requests, unless it is down.
@@ -150,6 +205,11 @@ class MessageScreening:
         progress = load_progress(connection, self._bank)
         is_running = progress is not None and self._now_ms() - progress.reported_ms < SILENT_MS
         return len(find_unscreened_keys(connection, keys)) if is_running else 0
+
+
+def _list_request_keys(payer: bytes, rows: Sequence[MessageRow]) -> list[bytes]:
+    builders = outgoing_request_key, attempt_request_key
+    return [build_key(payer, row.key) for row in rows for build_key in builders]
 
 
 async def start_screening(

@@ -20,6 +20,7 @@ from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
+from tallystick.services.books.index.projection.pauses import load_pauses
 from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.personal_data.person_keys import batched
 
@@ -61,7 +62,7 @@ class PaymentHit(NamedTuple):
 
 
 def list_pending_payments(
-    snapshot: ReadSnapshot, bank: int, after_position: int, limit: int
+    snapshot: ReadSnapshot, bank: int, after_position: int, limit: int | None
 ) -> list[BankPayment]:
     """Return the bank's pending payments that began after a position, oldest first."""
     waits = snapshot.tables.waits.c
@@ -93,6 +94,15 @@ def load_pending_payments(
         for row in snapshot.connection.execute(query.where(waits.digest.in_(batch))):
             rows_by_position[row.position].append(row)
     return [_build_payment(rows) for _, rows in sorted(rows_by_position.items())]
+
+
+def find_paused_digests(snapshot: ReadSnapshot, payments: Sequence[BankPayment]) -> set[bytes]:
+    """Return the digests of those of these payments that are paused."""
+    digests = {
+        item.payer + item.id if item.is_instruction else item.digest: item.digest
+        for item in payments
+    }
+    return {digests[key] for key in load_pauses(snapshot.connection, snapshot.tables, digests)}
 
 
 def find_pending_hits(

@@ -8,7 +8,11 @@ from typing import Final
 from sqlalchemy import ColumnElement, Connection, delete, func, select
 
 from tallystick.services.books.compliance.screening import requests as screening_requests
-from tallystick.services.books.compliance.screening.hits import load_hits_for_people, reassign_hit
+from tallystick.services.books.compliance.screening.hits import (
+    ANY_ACCOUNT,
+    load_hits_for_people,
+    reassign_hit,
+)
 from tallystick.services.books.compliance.screening.stopped_payments import FINAL_STATES
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, REQUESTS, STOPPED
 from tallystick.services.db.changes import Topic, change_rows
@@ -27,11 +31,13 @@ def _list_retention_records(connection: Connection, _: Vault, subject: DataSubje
     """Return the time of each hit or its decision, at which its retention period starts.
 
     A payment that is held back is an open record of everyone that its message or its hits name,
-    because it could be neither released nor returned without them.
+    because it could be neither released nor returned without them. So is a freeze, which an
+    erasure would lift.
     """
-    query = select(func.coalesce(HITS.c.decided_ms, HITS.c.found_ms))
-    times_ms = connection.scalars(query.where(HITS.c.person.in_(subject.ids)))
-    records = [Record(time_ms, {}) for time_ms in sorted(times_ms)]
+    is_frozen = (HITS.c.account == ANY_ACCOUNT) & (HITS.c.state != "cleared")
+    time = func.coalesce(HITS.c.decided_ms, HITS.c.found_ms)
+    query = select(time, is_frozen).where(HITS.c.person.in_(subject.ids)).order_by(time)
+    records = [Record(row[0], {}, is_open=bool(row[1])) for row in connection.execute(query)]
     held = select(STOPPED.c.stopped_ms).where(
         STOPPED.c.account != STOPPED.c.payer, STOPPED.c.state.not_in((*FINAL_STATES, "return_sent"))
     )

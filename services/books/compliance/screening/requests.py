@@ -33,6 +33,10 @@ DELETED_MAX: Final = 5_000
 """Maximum number of expired requests that one transaction deletes."""
 FOREVER_MS: Final = 2**62
 """The expiry of a request whose payment has settled and is not delivered yet."""
+OTHER_FIELDS: Final = "address or reference"
+"""The `party_type` of a message's texts, separated by NUL, in which only whole names count."""
+DOCUMENT_PREFIX: Final = "ID "
+"""Marks a party's identifier as a passport, tax or registration number."""
 LOST_NAMES: Final = ScreenedParty("", "lost names")
 """Stands for the parties of a returned payment whose message the gateway does not have."""
 _INBOUND: Final = b"i"

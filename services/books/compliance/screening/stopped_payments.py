@@ -101,6 +101,14 @@ def find_stopped_payments(
     }
 
 
+def find_ordered_returns(
+    connection: Connection, bank: int, payment_ids: Iterable[bytes]
+) -> set[tuple[bytes, bytes]]:
+    """Return the payer and id of those of these received payments that officers are returning."""
+    stopped = find_stopped_payments(connection, bank, payment_ids)
+    return {key for key in stopped if stopped[key].state in ("return_due", "return_sent")}
+
+
 def load_payment_hit_states(
     connection: Connection, payment: StoppedPayment
 ) -> dict[bytes, HitState]:

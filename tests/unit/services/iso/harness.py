@@ -53,6 +53,9 @@ class FakePaymentProcessor:
             SETTLED
         )
 
+    async def screen_rejected(self, payments, verdicts):
+        return verdicts
+
     async def pay(self, payments: Sequence[PaymentWithRow]) -> AsyncIterator[StatusesByMessage]:
         self.paid += [row.key for row, _ in payments if row.key not in self.paid]
         yield {row.number: self.verdict(row, message) for row, message in payments}

@@ -26,5 +26,7 @@ def test_free_content_and_long_markup_hide_no_party():
     free = '<x a="1>2">text<Cdtr><Nm>Hidden</Nm></Cdtr>tail</x>' + "<y>1</y>" * 2_000
     document = f'<Document xmlns="urn:x"><Dbtr><Nm>Ann</Nm></Dbtr>{free}</Document>'
     named_parties._locate_cached.cache_clear()
-    assert list_names(document.encode()) == {"debtor": "Ann", "creditor": "Hidden"}
+    names = list_names(document.encode())
+    assert names.pop("remittance text").startswith("text\0tail")
+    assert names == {"debtor": "Ann", "creditor": "Hidden"}
     assert named_parties._locate_cached.cache_info().currsize == 0

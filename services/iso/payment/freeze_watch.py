@@ -1,0 +1,71 @@
+"""Ends the queued, held and unapproved payments of a customer who has been frozen since."""
+
+import asyncio
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+import structlog
+
+from tallystick.common.errors import OperationalError
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.compliance.cases import customer_freezes
+from tallystick.services.db.changes import Topic
+from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
+from tallystick.services.iso.payment.duplicate_check import CONCURRENT_LOOKUPS_MAX
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.tables import State
+from tallystick.wallet.errors import WalletError
+
+INTERVAL_S: Final = 0.25
+"""Shortest interval between two reads of the freezes."""
+SWEEP_INTERVAL_S: Final = 5.0
+"""Shortest interval between two searches for payments while the freezes stay the same."""
+
+log = structlog.get_logger("iso")
+
+
+@dataclass(slots=True)
+class FreezeWatch:
+    """Follows one bank's freezes in the books database."""
+
+    restrictions: CustomerRestrictions
+    refusals: RefusalRecorder
+    now_ms: Callable[[], int]
+    _freezes: set[bytes] = field(default_factory=set)
+    _due_s: float = 0.0
+
+    async def run(self) -> None:
+        """Check after each change to the ledger or the hits, until cancelled."""
+        changes = self.restrictions.books.database.watch(Topic.LEDGER, Topic.RECORDS)
+        while True:
+            try:
+                await self._stop_payments()
+            except (OperationalError, Refused, WalletError) as error:
+                log.debug("pending payments cannot be checked; will retry", why=str(error))
+            await changes.wait(interval_s=INTERVAL_S)
+
+    async def _stop_payments(self) -> None:
+        restrictions, books = self.restrictions, self.restrictions.books
+        freezes = await books.run_query(customer_freezes.read_freezes, restrictions.bank)
+        is_due = not freezes <= self._freezes or time.monotonic() >= self._due_s
+        self._freezes = freezes
+        if not (freezes and is_due):
+            return
+        self._due_s = time.monotonic() + SWEEP_INTERVAL_S
+        frozen, _ = await books.run_query(
+            customer_freezes.find_unstopped_payments, restrictions.vault, restrictions.bank, freezes
+        )
+        verdicts = await restrictions.confirm_freezes(frozen)
+        if not (refusals := {id_: item for id_, item in verdicts.items() if item.is_final}):
+            return
+        used = await self.refusals.reject_unused_ids(refusals)
+        ids = [id_ for id_, earlier in used.items() if earlier.verdict.is_waiting]
+        for start in range(0, len(ids), CONCURRENT_LOOKUPS_MAX):
+            batch = ids[start : start + CONCURRENT_LOOKUPS_MAX]
+            await asyncio.gather(*map(self.refusals.cancel, batch))
+        rows = await books.database.read(message_store.find_messages, list(refusals))
+        numbers = [row.number for row in rows.values() if row.state is not State.CHECKED]
+        await books.database.write(message_store.reschedule, numbers, self.now_ms())

@@ -1,0 +1,190 @@
+"""A pending payment needs its names, and a customer who is not frozen, until it settles."""
+
+import math
+import uuid
+from unittest.mock import patch
+
+import pytest
+from msgspec.structs import replace
+from sqlalchemy import insert
+
+from tallystick.common.errors import InvariantError
+from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import Attest, Restrict, Subject
+from tallystick.network.wire.transactions.controls import Assessment, RestrictionFlag
+from tallystick.network.wire.transactions.instructions import InstructionOption
+from tallystick.services.books.compliance.cases.customer_freezes import freeze_customer
+from tallystick.services.books.compliance.screening import requests
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
+from tallystick.services.books.compliance.screening.records import _list_retention_records
+from tallystick.services.books.database.store.customer_payments import (
+    CustomerPayment,
+    add_customer_payments,
+)
+from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
+from tallystick.services.fraud.screening.decision import ScreeningResult
+from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.store.tables import GATEWAY
+from tallystick.services.personal_data.record_kinds import DataSubject
+from tests.books.ledgers import ALDER
+from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.books.settlement import SCREENING_ROW
+from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
+
+
+@pytest.fixture(scope="module")
+def gateway(tmp_path_factory):
+    """A gateway with an empty account, whose unscreened payments are held."""
+    with (
+        patch("tests.books.receiving_bank.SCREENING_ROW", replace(SCREENING_ROW, if_missing=2)),
+        open_receiving_bank(tmp_path_factory.mktemp("pending")) as gateway,
+    ):
+        owner = insert(GATEWAY).values((1, ALDER, gateway.account.account, b"", 0))
+        write(gateway, lambda connection: connection.execute(owner).rowcount)
+        yield gateway
+
+
+def write(gateway, *arguments, **options):
+    return gateway.run(gateway.database.write_durably(*arguments, **options))
+
+
+def new_id():
+    return derive_payment_id("pacs.008", str(uuid.uuid4()))
+
+
+def store_name(gateway, id_, name, *others, build_key=requests.outgoing_request_key):
+    party, payer = ScreenedParty(name, "creditor"), gateway.account.account
+    people = (gateway.vault.get_or_create_person(*party.marks),)
+    fields = build_key(payer, id_), ALDER, payer, None, 2**50, people, (party, *others)
+    write(gateway, requests.add_requests, gateway.vault, [requests.ScreeningRequest(*fields)])
+
+
+def queue_clear_payment(gateway, amount_minor):
+    """Queue a payment that was attested as clear, and whose names the store does not have."""
+    scenario, id_ = gateway.scenario, new_id()
+    leg = gateway.account, gateway.birch, "USD", amount_minor
+    terms = {
+        "options": int(InstructionOption.MAY_QUEUE),
+        "settle_by_ms": gateway.ledger.now_ms + 3_600_000,
+    }
+    raw = scenario.make_instruction(gateway.account, leg, id=id_, **terms)
+    result = {"subject": int(Subject.ASSESSMENT), "value": Assessment(screening_hit=False).value}
+    clear = scenario.make_transaction(
+        Attest, scenario.attester, id=scenario.digest(raw), basis=ZERO, **result
+    )
+    scenario.seal("assessed queued", clear, raw)
+    return id_
+
+
+def settle(gateway, funds_minor=0):
+    """Let the services work, add funds, and return the balance that the queue leaves."""
+    gateway.work(2)
+    ledger = gateway.ledger
+    ledger.seal(*([ledger.make_issue(gateway.account, funds_minor)] if funds_minor else []))
+    ledger.seal()
+    return ledger.balance(gateway.account)
+
+
+def is_hit(gateway, id_, payer=None, is_late=False):
+    payer, payees = (payer or gateway.account).account, (gateway.birch.account,)
+    payment = PaymentToScreen(id_, ALDER, payer, id_, payees, "USD", 1, is_late=is_late)
+    screener = gateway.bank.screening.screener
+    result = gateway.run(screener.screen([payment], gateway.ledger.now_ms, math.inf)).get(id_)
+    return result and result.is_hit
+
+
+def test_clear_result_cannot_be_constructed():
+    with pytest.raises(InvariantError):
+        ScreeningResult(object(), False, b"")
+
+
+def test_gateway_payment_is_clear_only_with_the_names_in_its_message(gateway):
+    id_ = new_id()
+    assert is_hit(gateway, b"1" * 32) is False  # the bank's own payment
+    assert is_hit(gateway, id_, gateway.bank.root) is False
+    assert is_hit(gateway, id_, gateway.bank.root, is_late=True) is None
+    store_name(gateway, id_, "Marta Quill", build_key=requests.attempt_request_key)
+    assert is_hit(gateway, id_) is None
+    store_name(gateway, id_, "Marta Quill", requests.LOST_NAMES)
+    assert is_hit(gateway, id_) is None
+    store_name(gateway, id_, "Marta Quill")
+    assert is_hit(gateway, id_) is False
+
+
+def test_queued_payment_without_names_is_paused_until_they_are_clear(gateway):
+    clean, listed = queue_clear_payment(gateway, 1_00), queue_clear_payment(gateway, 2_00)
+    write(gateway, mark_lists_for_reimport)
+    assert settle(gateway, 3_00) == 3_00
+    store_name(gateway, clean, "Marta Quill")
+    store_name(gateway, listed, "Halvard Isenkrau")
+    gateway.restart()
+    assert settle(gateway) == 3_00
+    gateway.bank.import_name("Halvard Isenkrau")
+    assert settle(gateway) == 2_00
+    gateway.bank.decide("Halvard Isenkrau", "clear_hit")
+    assert settle(gateway) == 0
+
+
+def test_clearing_a_hit_does_not_resume_a_frozen_customers_payment(gateway):
+    scenario, customer = gateway.scenario, gateway.ledger.open(ALDER).account
+
+    def restrict(add, lift):
+        fields = {"holder": customer, "whole_customer": False, "by_authority": False}
+        raw = scenario.make_transaction(
+            Restrict, gateway.bank.root, reference=b"1" * 32, add=add, lift=lift, **fields
+        )
+        scenario.seal("restricted", raw)
+
+    id_ = queue_clear_payment(gateway, 1_00)
+    row = CustomerPayment(id_, gateway.account.account, ALDER, None, "USD", 1, 0, account=customer)
+    write(gateway, add_customer_payments, [row])
+    store_name(gateway, id_, "Dorran Maelwick")
+    gateway.bank.publish("Dorran Maelwick")
+    restrict(int(RestrictionFlag.NO_DEBITS), 0)
+    gateway.bank.decide("Dorran Maelwick", "clear_hit")
+    assert settle(gateway, 1_00) == 1_00
+    restrict(0, int(RestrictionFlag.NO_DEBITS))
+    assert settle(gateway) == 0
+
+
+def test_each_attempt_raises_an_alert(gateway):
+    gateway.bank.import_name("Ilsabet Corvane")
+    for _ in range(2):
+        store_name(gateway, new_id(), "Ilsabet Corvane", build_key=requests.attempt_request_key)
+        gateway.work(1)
+    assert len(gateway.bank.find_hit("Ilsabet Corvane")[1]["alerts"]) == 2
+
+
+def test_return_is_screened_with_the_parties_of_its_original(gateway):
+    incoming = gateway.receive("Henrike Aldous")
+    message = parse_single_message(sample_document("pacs.004.001.09").replace(UETR, incoming.uetr))
+    router = DirectoryRouter(gateway.harness.books, gateway.vault, ALDER, lambda: 0)
+    (route,) = gateway.run(router.resolve_routes([message]))
+    assert "Henrike Aldous" in {party.name for party in route.original_parties}
+
+
+def test_payment_to_a_frozen_customer_is_withheld_until_officers_lift_the_freeze(gateway):
+    vault, name = gateway.vault, "Boulangerie Petit"
+    incoming = gateway.announce("Marta Quill")
+    gateway.screen()
+    (person,) = vault.search_persons(name)
+    order = {
+        "name": name,
+        "author": "operator",
+        "reason": "Court order.",
+        "now_ms": gateway.ledger.now_ms,
+    }
+    assert len({write(gateway, freeze_customer, vault, ALDER, person, **order) for _ in "12"}) == 1
+    subject = DataSubject(*vault.get_ids_and_identifiers(person))
+    assert [item.is_open for item in write(gateway, _list_retention_records, vault, subject)] == [
+        True
+    ]
+    gateway.scenario.seal("received", incoming.raw)
+    gateway.work()
+    assert not gateway.is_delivered(incoming)
+    assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
+    assert gateway.bank.decide(name, "clear_hit").status == 303
+    gateway.work(5)
+    assert gateway.is_delivered(incoming)
