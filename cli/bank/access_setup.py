@@ -108,7 +108,8 @@ def plan_profiles(
 ) -> list[Change]:
     """Plan the files from which `--as NAME` learns the account and key of a role or a person."""
     settings = context.settings
-    purposes = {to_login(name): SETTLEMENT_ACCOUNT for name in settings.approvers}
+    purposes = {to_login(name): SETTLEMENT_ACCOUNT for name in settings.account_signers}
+    purposes |= {to_login(name): SETTLEMENT_ACCOUNT for name in settings.readers}
     purposes |= {to_login(name): reviewer_purpose(name) for name in settings.reviewers}
     purposes |= {role: role for role in DELEGATED_ROLES if role in accounts}
     changes = []
@@ -129,6 +130,8 @@ def _list_people(context: SetupContext) -> dict[str, Grant]:
     for table, names, scopes in (
         ("approvers", settings.approvers, _SIGNER_SCOPES),
         ("reviewers", settings.reviewers, _SIGNER_SCOPES | {Scope.COMPLIANCE}),
+        ("treasurers", settings.treasurers, _SIGNER_SCOPES),
+        ("readers", dict.fromkeys(settings.readers, ""), frozenset({Scope.READ_OWN})),
     ):
         for name, key in names.items():
             login = to_login(name)

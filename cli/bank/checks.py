@@ -48,6 +48,7 @@ from tallystick.cli.bank.services import (
 )
 from tallystick.cli.bank.settings import SettingsFile, is_loopback, to_login
 from tallystick.cli.bank.setup_context import read_state
+from tallystick.cli.bank.staff_checks import check_staff
 from tallystick.cli.bank.token_renewal import COPY_REMEDY, describe_expiring_copies
 from tallystick.cli.compliance.checks import check_bank
 from tallystick.cli.doctor.account_seeds import diagnose_seeds
@@ -63,6 +64,7 @@ from tallystick.cli.doctor.findings import (
 )
 from tallystick.cli.founding.party_config import LAUNCH_TOKENS, read_charter_time_zone
 from tallystick.cli.founding.party_folder import PartyFolder
+from tallystick.cli.fraud.support import query_books
 from tallystick.cli.operator_support.output import format_error
 from tallystick.cli.wallet_support.wallet_factory import load_token_file
 from tallystick.common.errors import OperationalError
@@ -70,8 +72,12 @@ from tallystick.common.time_units import DAY_S
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused
 from tallystick.server.process.credential_expiry import CredentialKind, read_expiry
+from tallystick.services.books.compliance.screening.policy import Policy
+from tallystick.services.books.compliance.screening.signed_log import read_policy
 from tallystick.services.books.config import load_config as load_books
+from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.config import load_config as load_fraud
+from tallystick.services.fraud.screening.list_removals import describe_proposals
 from tallystick.services.iso.commands import GatewayAdmin, open_gateway_admin
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.iso.delivery.local_identity import LocalGateway
@@ -108,6 +114,7 @@ class BankChecks:
         self._services = list_services(folder)
         self._gateway = load_gateway(self._folder.gateway_config)
         self._books = load_books(self._folder.books_config)
+        self._ledger_state: LedgerState | None = None
         self._setup = f"tallystick bank setup {quote(str(folder))}"
         self._run = f"tallystick bank run {quote(str(folder))}"
 
@@ -118,6 +125,7 @@ class BankChecks:
             ("ledger", _PAYMENTS, self.check_ledger),
             ("gateways", (SEND, RECEIVE), self.check_gateways),
             ("screening", (SCREEN,), self.check_screening),
+            ("four eyes", (SCREEN,), self.check_four_eyes),
             ("backup", (RESTORE,), self.check_backup),
             ("files", (), self.check_files),
             ("time zone", (), self.check_time_zone),
@@ -185,6 +193,7 @@ class BankChecks:
             return
         state = asyncio.run(fetch_state())
         yield from check_ledger_state(state, self._file.settings, self._setup)
+        self._ledger_state = state
         for finding in (*diagnose_seeds(network, token), *diagnose_bank_access(network, token)):
             if finding.severity is not Verdict.OK:
                 yield (), finding
@@ -276,6 +285,28 @@ class BankChecks:
             capabilities = (SEND, SCREEN) if is_service else (SCREEN,)
             yield capabilities, replace(finding, subject=subject, remedy=remedy)
 
+    def check_four_eyes(self) -> Iterator[Result]:
+        """Say what each person can do alone, if `check_ledger` could read the ledger."""
+        if (state := self._ledger_state) is None:
+            return
+        config, bank = load_fraud(self._folder.fraud_config), state.account.participant
+
+        async def read_log(books: Books) -> tuple[Policy, list[str]]:
+            read = books.database.read
+            return await read(read_policy, bank), await read(describe_proposals, bank)
+
+        policy, proposals = query_books(config, read_log)
+        yield from check_staff(state, policy, self._settings, self._setup)
+        pin = config.screening_log.get(str(bank), "")
+        if error := policy.find_trust_error(pin):
+            message = f"The screening log is not trusted, because {error}."
+            yield (SEND, SCREEN), error_finding("four eyes", message, self._setup)
+        elif pin != next(reversed(policy.pins), ""):
+            message = "fraud.toml does not pin the latest change of screening."
+            yield (SCREEN,), warning_finding("four eyes", message, self._setup)
+        for message in proposals:
+            yield (SCREEN,), warning_finding("four eyes", message, "tallystick hits changes")
+
     def check_backup(self) -> Iterator[Result]:
         for finding in check_last_backup(self._folder.path):
             yield (RESTORE,), finding
@@ -306,11 +337,12 @@ class BankChecks:
         old_expiries_s, now_s = read_state(self._folder.state_file).old_expiries_s, time.time()
         for message in describe_expiring_copies(old_expiries_s, now_s, now_s + EXPIRY_WARNING_S):
             yield (), warning_finding("expiry", message, COPY_REMEDY)
-        staff = set(map(to_login, (*self._settings.approvers, *self._settings.reviewers)))
+        staff = set(map(to_login, (*self._settings.account_signers, *self._settings.reviewers)))
         affected: dict[str, tuple[str, ...]] = dict.fromkeys(staff, (APPROVE,))
         affected[HUB_TOKEN] = (SEND,)
         renewed = {PartyFolder.load(self._folder.path).name, *LAUNCH_TOKENS, *DELEGATED_ROLES}
         renewed |= {*staff, GATEWAY_TOKEN, FRAUD_TOKEN, HUB_TOKEN, PAYEES_TOKEN}
+        renewed.update(map(to_login, self._settings.readers))
         credentials = [
             (CredentialKind.CERTIFICATE, BOOKS, self._books.tls_certificate),
             *((CredentialKind.TOKEN, path.stem, path) for path in self._list_tokens()),

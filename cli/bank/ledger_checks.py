@@ -6,6 +6,7 @@ from decimal import Decimal
 from typing import Final
 
 from tallystick.cli.bank.settings import AssetSettings, BankSettings
+from tallystick.cli.bank.threshold_notice import fetch_notice
 from tallystick.cli.doctor.findings import Finding, error_finding, ok_finding, warning_finding
 from tallystick.network.proofs.governance_records import (
     APPOINTMENT,
@@ -17,6 +18,7 @@ from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.account_limits import Limits, ReportedUsage, compute_limits
 from tallystick.wallet.core.signing_limits import SigningAllowance
 from tallystick.wallet.reads.node_reader import Balance
 
@@ -58,6 +60,10 @@ class LedgerState:
     two_reviewers_above: Mapping[str, Decimal]
     """If it is empty, one reviewer releases any amount. Otherwise an unlisted asset needs two."""
     has_limit_author: bool
+    limit_signers: Sequence[bytes] = ()
+    """The keys that can pay alone. If it is empty, every key of the account can."""
+    threshold_notice: str = ""
+    network_limits: Sequence[str] = ()
 
 
 async def fetch_ledger_state(wallet: Wallet, account_id: str) -> LedgerState:
@@ -89,11 +95,33 @@ async def fetch_ledger_state(wallet: Wallet, account_id: str) -> LedgerState:
             for entry in thresholds
         },
         restrictions=restrictions,
+        limit_signers=await wallet.limit_signers(account_id),
+        threshold_notice=await fetch_notice(wallet, bank, thresholds),
+        network_limits=list(_describe_network_limits(await wallet.limits(account_id), wallet)),
         allowances=await wallet.signing_limits(account_id),
         reviewer_keys=[
             key for entry in reviewers for key in (await wallet.balance(entry.hex())).keys
         ],
     )
+
+
+def _describe_network_limits(limits: Limits, wallet: Wallet) -> Iterator[str]:
+    """Describe the limits of the settlement account, which all of the hub's customers share."""
+    tier = compute_limits(
+        limits.account, *limits.proofs, wallet.terms, ReportedUsage(), with_unfunded=True
+    )
+    for code, limit in tier.assets.items():
+        if limit.one_payment is None or limit.in_24_hours is None:
+            yield f"The network lets the bank pay no {code}."
+        else:
+            yield (
+                f"The whole bank can pay {limit.one_payment:,} {code} per payment, and "
+                f"{limit.in_24_hours:,} in 24 hours."
+            )
+    for rule in limits.rules:
+        if rule.source == "network" and rule.action != "report":
+            threshold = f"{rule.threshold:,} {rule.unit}".rstrip()
+            yield f"The network will {rule.action} {rule.asset} by {rule.subject}: limit {threshold}."
 
 
 def check_ledger_state(state: LedgerState, settings: BankSettings, setup: str) -> Iterator[Result]:
@@ -105,15 +133,19 @@ def check_ledger_state(state: LedgerState, settings: BankSettings, setup: str) -
     for asset in settings.asset:
         yield (SEND,), _check_funds(state, asset.code, setup)
         yield from (((APPROVE,), finding) for finding in _check_limits(state, asset, setup))
+    yield from (((SEND,), ok_finding("network limits", text)) for text in state.network_limits)
+    if state.threshold_notice:
+        yield (APPROVE,), ok_finding("reviewers", state.threshold_notice)
     if not state.has_limit_author:
         message = "One reviewer alone can change or delete the bank's screening rules."
-        remedy = 'See "Require two people for a change" in docs/guides/aml-controls.md.'
+        remedy = f"Set four_eyes = true in bank.toml, and run: {setup}"
         yield (SCREEN,), warning_finding("limit author", message, remedy)
     codes = {asset.code for asset in settings.asset}
     if unlisted := {entry.asset for entry in state.allowances} - codes:
         message = f"One key can pay {', '.join(sorted(unlisted))}, which bank.toml does not list."
         yield (APPROVE,), error_finding("limits", message, setup)
-    yield (APPROVE,), _check_people("approvers", settings.approvers, state.account.keys, setup)
+    signers = settings.account_signers
+    yield (APPROVE,), _check_people("approvers", signers, state.account.keys, setup)
     yield (APPROVE,), _check_people("reviewers", settings.reviewers, state.reviewer_keys, setup)
     if state.account.threshold < 2:
         message = "The gateway's key alone can pay any amount."

@@ -14,8 +14,9 @@ from typing import Any, Final, NamedTuple
 from msgspec import structs
 
 from tallystick.cli.bank.settings import to_login
-from tallystick.cli.bank.setup_approval import Step
+from tallystick.cli.bank.setup_approval import Step, clear_volatile_fields
 from tallystick.cli.bank.setup_context import SetupContext
+from tallystick.cli.bank.threshold_notice import describe_notice
 from tallystick.cli.compliance.ledger_setup import BLOCKED_TIER, LedgerSetup
 from tallystick.cli.fraud.support import read_opened_accounts
 from tallystick.network.proofs.governance_records import (
@@ -25,21 +26,32 @@ from tallystick.network.proofs.governance_records import (
     CREDENTIAL_SIGNER,
     ISSUER,
     LIMIT_AUTHOR,
+    OUTGOING_AUTHOR,
     ROLE,
     SETTLEMENT_ACCOUNT,
     RoleRecord,
+    required_limits_endorser,
     setting_digest,
 )
 from tallystick.network.wire import bounds
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole, SetSigningLimits, Transaction
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Attest,
+    NewRole,
+    SetLimitSigners,
+    SetSigningLimits,
+    Subject,
+    Transaction,
+)
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.fraud.screening.coverage import TIERS
 from tallystick.wallet.core import approvals, control_builder, hold_builder, tx_builder
 from tallystick.wallet.core.bank_changes import ASSET_RECORD
 from tallystick.wallet.core.change_description import format_grouped_amount
-from tallystick.wallet.core.signing_limits import parse_signing_limits
+from tallystick.wallet.core.signing_limits import SIGNERS_LEVEL, parse_signing_limits
 from tallystick.wallet.errors import Denied, NotFound
 
 BLOCKED: Final = "blocked"
@@ -101,7 +113,9 @@ class _Planner:
         self._steps: list[Step] = []
         self._accounts: dict[str, Account] = {}
         self._recorded = read_opened_accounts(context.folder.fraud_config)
-        self._unconfirmed = {step.purpose: step.opens for step in earlier if step.purpose}
+        self._earlier = list(earlier)
+        self._unconfirmed = {step.purpose: step.opens for step in self._earlier if step.purpose}
+        self._new_assets: set[str] = set()
         self._next_serial = 0
 
     async def plan(self, keys: Mapping[str, bytes], temporary_key: bytes) -> LedgerPlan:
@@ -120,11 +134,12 @@ class _Planner:
         await self._plan_reviewers()
         self._plan_roles(records)
         await self._plan_rules()
+        await self._plan_limit_author()
         return LedgerPlan(self._steps, self._accounts, self._root)
 
     async def _plan_settlement_account(self, key: bytes, temporary: bytes, holder: bytes) -> None:
         """Keep the role's holder whatever its keys are, because it has the bank's money."""
-        approvers = self._context.settings.approvers
+        approvers = self._context.settings.account_signers
         keys = tuple(sorted([key, *map(bytes.fromhex, approvers.values())]))
         account = await self._fetch_account(holder)
         for candidate in await self._fetch_candidates(SETTLEMENT_ACCOUNT, []):
@@ -136,7 +151,9 @@ class _Planner:
                 SETTLEMENT_ACCOUNT, "settlement", all_keys, SETTLEMENT_THRESHOLD, SETTLEMENT_TIER
             )
         self._accounts[SETTLEMENT_ACCOUNT] = account
+        named = () if account.is_new else await self._wallet.limit_signers(account.id)
         if account.threshold > 1:  # otherwise the account cannot have limits yet
+            named = await self._plan_payers(account, key, named)
             await self._plan_signing_limits(account)
         if (account.keys, account.threshold) != (keys, SETTLEMENT_THRESHOLD):
             transaction = tx_builder.build_replace_keys(
@@ -162,9 +179,32 @@ class _Planner:
                 if account.threshold > SETTLEMENT_THRESHOLD:
                     description += f" This lowers the required signatures from {account.threshold}."
             self._add(description, transaction, account)
+        rekeyed_account = account._replace(keys=keys, threshold=SETTLEMENT_THRESHOLD)
+        await self._plan_payers(rekeyed_account, key, named)
         if account.threshold == 1:
-            rekeyed_account = account._replace(keys=keys, threshold=SETTLEMENT_THRESHOLD)
             await self._plan_signing_limits(rekeyed_account)
+
+    async def _plan_payers(
+        self, account: Account, gateway_key: bytes, named: tuple[bytes, ...]
+    ) -> tuple[bytes, ...]:
+        """Name the payers' keys that the account has at this step, and return the named keys."""
+        settings, wallet = self._context.settings, self._wallet
+        payers = {bytes.fromhex(settings.account_signers[name]): name for name in settings.payers}
+        names = {
+            key: name
+            for key, name in {gateway_key: "the gateway", **payers}.items()
+            if key in account.keys
+        }
+        keys = tuple(sorted(names))
+        is_due = (settings.four_eyes or named) and gateway_key in keys and keys != named
+        if not is_due or (await wallet.level()).level < SIGNERS_LEVEL:
+            return named
+        envelope = tx_builder.build_envelope(
+            self._terms, account.id, _generate_id(), wallet.now_ms(), None
+        )
+        description = f"Let only these pay alone: {', '.join(names.values())}."
+        self._add(description, SetLimitSigners(*envelope, keys), account)
+        return keys
 
     async def _plan_signing_limits(self, account: Account) -> None:
         terms = self._terms
@@ -174,6 +214,7 @@ class _Planner:
         )
         current = () if account.is_new else await self._wallet.signing_limits(account.id)
         amounts = {limit.asset: (limit.per_payment, limit.per_day) for limit in current}
+        self._new_assets = {asset.code for asset in assets} - amounts.keys()
         if limits == parse_signing_limits(amounts, self._wallet.terms):
             return
         texts = (
@@ -253,6 +294,8 @@ class _Planner:
         description += f" Two must release above {amounts}."
         if old_amounts not in ("", amounts):
             description += _describe_effect("replaces", [old_amounts])
+        if current and current.account == self._root.id and self._root.threshold == 1:
+            description += await describe_notice(self._wallet, current, transaction)
         self._add(description, transaction, self._root)
 
     def _plan_roles(self, records: Mapping[str, RoleRecord | None]) -> None:
@@ -263,13 +306,14 @@ class _Planner:
                 roles.append(NewRole(role, self._accounts[role].id, 0, setting_digest(record)))
                 labels.append(role if holder == NO_ACCOUNT else f"{role} (from {holder.hex()})")
         if roles:
-            transaction = control_builder.build_change_policy(
-                self._terms,
-                tx_builder.ChangeParts(roles=tuple(roles)),
-                for_bank=True,
-                **self._build_envelope(self._root),
-            )
-            self._add(f"Assign the roles: {', '.join(labels)}.", transaction, self._root)
+            self._assign_roles(f"Assign the roles: {', '.join(labels)}.", roles)
+
+    def _assign_roles(self, description: str, roles: Sequence[NewRole]) -> None:
+        parts = tx_builder.ChangeParts(roles=tuple(roles))
+        transaction = control_builder.build_change_policy(
+            self._terms, parts, for_bank=True, **self._build_envelope(self._root)
+        )
+        self._add(description, transaction, self._root)
 
     async def _plan_rules(self) -> None:
         context = self._context
@@ -277,7 +321,13 @@ class _Planner:
         ledger = LedgerSetup(self._wallet, context.bank, context.folder.fraud_config, context.warn)
         tables = await ledger.plan_rules(if_missing)
         author = await self._fetch_role(LIMIT_AUTHOR) if tables else None
-        if author is not None and author.holder != NO_ACCOUNT:
+        outgoing = await self._fetch_role(OUTGOING_AUTHOR) if author else None
+        endorser_id = required_limits_endorser(author, outgoing, self._wallet.checker.time_ms)
+        endorser = self._find_reviewer(endorser_id) if context.settings.four_eyes else None
+        if endorser_id is not None and endorser is None:
+            if context.settings.four_eyes and (codes := sorted(self._new_assets & tables.keys())):
+                problem = "cannot be added until your limit author endorses its screening rules"
+                context.file.report("asset", f"{', '.join(codes)} {problem}")
             context.warn(
                 f"Payments in {', '.join(tables)} lack their screening rules, which your limit "
                 "author must endorse. Apply these with `tallystick change FILE --approvals FILE`:\n"
@@ -295,6 +345,43 @@ class _Planner:
             if context.folder.gateway_config.exists():
                 description += " This replaces any screening rule that says otherwise."
             self._add(description, (await self._wallet.plan_change(change)).transaction, self._root)
+            if endorser is not None:
+                await self._plan_endorsement(endorser)
+
+    async def _plan_endorsement(self, name: str) -> None:
+        """Put the limit author's endorsement before the last step, whose digest must not change."""
+        step, now_ms = self._steps.pop(), self._wallet.now_ms()
+        for earlier in (item.approval for item in self._earlier):
+            is_same = clear_volatile_fields(earlier) == clear_volatile_fields(step.approval)
+            if is_same and earlier.transaction.valid_until_ms > now_ms:
+                step = step._replace(approval=earlier)
+        author = self._accounts[reviewer_purpose(name)]
+        if not await self._wallet._has_endorsed(author.id, step.approval.transaction):
+            endorsed_id = PaymentId(step.approval.digest)
+            envelope = tx_builder.build_envelope(self._terms, author.id, endorsed_id, now_ms, None)
+            endorsement = Attest(*envelope, int(Subject.ENDORSEMENT), 1, ZERO)
+            self._add(f"Have {name}, the limit author, endorse the next step.", endorsement, author)
+        self._steps.append(step)
+
+    async def _plan_limit_author(self) -> None:
+        """Give the role to the first reviewer, unless a reviewer has it."""
+        settings, record = self._context.settings, await self._fetch_role(LIMIT_AUTHOR)
+        holder = record.holder if record else NO_ACCOUNT
+        if settings.four_eyes and self._find_reviewer(holder) is None:
+            name = next(iter(settings.reviewers))
+            role = NewRole(
+                LIMIT_AUTHOR, self._accounts[reviewer_purpose(name)].id, 0, setting_digest(record)
+            )
+            description = f"Make {name} the limit author, who endorses each change of rules."
+            if holder != NO_ACCOUNT:
+                description += f" For 7 more days, {holder.hex()} must endorse them instead."
+            self._assign_roles(description, [role])
+
+    def _find_reviewer(self, id_: bytes | None) -> str | None:
+        names = self._context.settings.reviewers
+        return next(
+            (name for name in names if self._accounts[reviewer_purpose(name)].id == id_), None
+        )
 
     async def _find_or_open(
         self,

@@ -69,6 +69,7 @@ async def _fetch_staff_keys(context: SetupContext) -> dict[str, set[str]]:
         "approvers": (role.holder,) if role and role.holder != NO_ACCOUNT else (),
         "reviewers": appointment.deciders if appointment else (),
     }
+    accounts["treasurers"] = accounts["approvers"]
     return {
         table: {key.hex() for id_ in ids for key in (await wallet.balance(id_.hex())).keys}
         for table, ids in accounts.items()

@@ -40,6 +40,7 @@ from tallystick.wallet.tabular.amount_parser import infer_decimal_separator, nor
 APPROVERS_MAX: Final = bounds.SIGNATURES_MAX - 2
 """The settlement account also has the gateway's key, and a temporary key while it is set up."""
 NAME_LENGTH_MAX: Final = 70
+REMOVAL_ALLOWANCE_MAX: Final = 100
 
 _HEADER: Final = re.compile(r"\s*(\[\[?)\s*([\w.-]+)\s*\]")
 _KEY: Final = re.compile(r"""\s*(?:"([^"]*)"|'([^']*)'|([\w-]+))\s*=""")
@@ -75,6 +76,10 @@ class ScreeningSettings:
     """
     dual_clearing: bool = True
     """Whether clearing a sanctions hit needs two reviewers."""
+    removal_allowance: int = 0
+    """With `four_eyes`: how many list entries, at most 100, imports may remove or alter between two
+    signed removals. Two reviewers sign this number.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +167,25 @@ class BankSettings:
     """The network's time zone, such as Europe/Berlin, in which value dates and statements' days
     begin. Defaults to the charter's, or else to UTC.
     """
+    four_eyes: bool = False
+    """Whether only the gateway and the `payers` pay alone, a rule change needs a second person, and
+    two reviewers sign whatever clears a hit or weakens screening. New files set it.
+    """
+    treasurers: dict[str, str] = field(default_factory=dict)
+    """The staff who prepare and sign the bank's own payments. Maps names to public keys, at most 8
+    together with the approvers.
+    """
+    payers: tuple[str, ...] = ()
+    """With `four_eyes`: the treasurers or approvers who may pay alone. They share the gateway's
+    limits.
+    """
+    readers: tuple[str, ...] = ()
+    """The names of the staff who get a read-only token. They need no key."""
+
+    @property
+    def account_signers(self) -> dict[str, str]:
+        """The public key of each person who signs for the settlement account."""
+        return self.approvers | self.treasurers
 
 
 _AMOUNTS: Final = tuple(setting.name for setting in fields(AssetSettings) if setting.name != "code")
@@ -187,6 +211,7 @@ class SettingsFile:
         self.settings = replace(settings, bic=bic, exchange=settings.exchange.resolve())
         self._check_identity()
         self._check_people()
+        self._check_four_eyes()
         self._check_instances()
         if (settings.group_entries_until or date.max) < (settings.group_entries_from or date.max):
             self.report("group_entries_until", "requires a group_entries_from that is not later")
@@ -329,6 +354,7 @@ class SettingsFile:
         for table, count_min, count_max in (
             ("approvers", 1, APPROVERS_MAX),
             ("reviewers", 2, bounds.DECIDERS_MAX),
+            ("treasurers", 0, max(0, APPROVERS_MAX - len(self.settings.approvers))),
         ):
             people: dict[str, str] = getattr(self.settings, table)
             if not count_min <= len(people) <= count_max:
@@ -345,6 +371,28 @@ class SettingsFile:
                     message = f"has the same name or key as {other}; each person has one role and "
                     self.report(setting, message + "their own key")
                 owners |= dict.fromkeys((key, login), setting)
+        for name in self.settings.readers:
+            if (problem := _find_name_error(name)) or not (login := to_login(name)):
+                self.report("readers", problem or "a name needs a letter or a digit")
+            elif login in owners:
+                self.report(
+                    "readers", f"{name} is also in {owners[login]}; each person has one role"
+                )
+            owners[to_login(name)] = "readers"
+
+    def _check_four_eyes(self) -> None:
+        settings = self.settings
+        for name in settings.payers:
+            if not settings.four_eyes:
+                self.report("payers", "requires four_eyes = true")
+            elif name not in (signers := settings.account_signers):
+                self.report(
+                    "payers", f"{name!r} is no treasurer or approver{suggest(name, signers)}"
+                )
+        if settings.four_eyes and not settings.screening.dual_clearing:
+            self.report("screening.dual_clearing", "cannot be false while four_eyes is true")
+        if not 0 <= settings.screening.removal_allowance <= REMOVAL_ALLOWANCE_MAX:
+            self.report("screening.removal_allowance", f"must be 0 to {REMOVAL_ALLOWANCE_MAX}")
 
 
 def read_bank_settings(path: Path) -> BankSettings:
@@ -413,7 +461,7 @@ def _iter_setting_lines(text: str) -> Iterator[tuple[str, int]]:
 
 def _normalize(document: dict[str, Any]) -> dict[str, Any]:
     """Accept unquoted amounts, one text in place of a list, and pasted values."""
-    for name in ("approvers", "reviewers"):
+    for name in ("approvers", "reviewers", "treasurers"):
         if isinstance(people := document.get(name), dict):
             for person, key in people.items():
                 people[person] = "".join(str(key).split()).lower().removeprefix("0x")
@@ -422,7 +470,8 @@ def _normalize(document: dict[str, Any]) -> dict[str, Any]:
     for table in document["asset"] if isinstance(document.get("asset"), list) else ():
         if isinstance(table, dict):
             table |= {name: str(value) for name, value in table.items() if type(value) is int}
-    for table, name in ((document, "banks"), (document.get("screening"), "embargoes")):
+    name_lists = ((document, name) for name in ("banks", "payers", "readers"))
+    for table, name in (*name_lists, (document.get("screening"), "embargoes")):
         if isinstance(table, dict) and isinstance(table.get(name), str):
             table[name] = [word.strip() for word in table[name].split(",") if word.strip()]
     if isinstance(document.get("name"), str):

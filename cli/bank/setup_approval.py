@@ -25,11 +25,14 @@ from tallystick.network.wire.keys import verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Appoint,
+    Attest,
     ChangePolicy,
     OpenAccount,
     ReplaceKeys,
     Restrict,
+    SetLimitSigners,
     SetSigningLimits,
+    Subject,
     Transaction,
 )
 from tallystick.services.iso.interbank.bank_file import (
@@ -42,6 +45,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.signing_limits import describe_limit_signers
 from tallystick.wallet.errors import BadFile, NotSent
 from tallystick.wallet.keys.external import ExternalSigner
 from tallystick.wallet.keys.signers import LocalSigner
@@ -50,7 +54,12 @@ from tallystick.wallet.transport.network_file import read_size_limited_file
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 """The largest plan has about 40 transactions of a few kilobytes."""
-_KINDS: Final = (OpenAccount, ReplaceKeys, SetSigningLimits, ChangePolicy, Appoint, Restrict)
+_SIGNERS: Final[dict[type, str]] = {
+    **dict.fromkeys((OpenAccount, ChangePolicy, Appoint, Restrict), "root"),
+    **dict.fromkeys((ReplaceKeys, SetSigningLimits, SetLimitSigners), "approvers"),
+    Attest: "limit_author",
+}
+"""Who signs each kind of transaction that the file may have."""
 
 
 class Step(NamedTuple):
@@ -110,9 +119,16 @@ class SetupApproval:
                 f"{path} is not a valid approval file for this network: {error}",
                 hint="Restore it, or delete it and repeat `tallystick bank setup`.",
             ) from None
-        for step in steps:
+        for index, step in enumerate(steps):
             transaction = step.approval.transaction
-            if not isinstance(transaction, _KINDS) or not getattr(transaction, "for_bank", True):
+            is_valid = type(transaction) in _SIGNERS and getattr(transaction, "for_bank", True)
+            if isinstance(transaction, Attest):  # it may endorse only what the signer sees next
+                is_valid = transaction.subject == Subject.ENDORSEMENT and any(
+                    isinstance(change.transaction, ChangePolicy)
+                    and bytes(change.digest) == transaction.id
+                    for change, *_ in steps[index + 1 : index + 2]
+                )
+            if not is_valid:
                 raise BadFile(f"{path} has a transaction that is not part of a bank's set-up")
         return cls(digester, steps, bank_file, root_keys, document.root_threshold)
 
@@ -140,17 +156,20 @@ class SetupApproval:
         return max(0, self.root_threshold - len(signers))
 
     def count_missing(self) -> dict[str, int]:
-        """Return how many signatures are missing from the "root" keys, and from "approvers"."""
+        """Return how many signatures are missing from each group of `_SIGNERS`."""
         missing = {"root": self.bank_file_missing, "approvers": 0}
         for step in self.steps:
-            is_own = isinstance(step.approval.transaction, ReplaceKeys | SetSigningLimits)
-            group = "approvers" if is_own else "root"
-            missing[group] = max(missing[group], step.approval.missing)
+            group = _SIGNERS[type(step.approval.transaction)]
+            missing[group] = max(missing.get(group, 0), step.approval.missing)
         return missing
 
     def describe_missing(self) -> str:
         """Say whose signatures are missing, or return "" if none is."""
-        names = {"root": "the root keys", "approvers": "the approvers"}
+        names = {
+            "root": "the root keys",
+            "approvers": "the approvers",
+            "limit_author": "the limit author's keys",
+        }
         counts = self.count_missing().items()
         return " and ".join(f"{count} of {names[group]}" for group, count in counts if count)
 
@@ -195,13 +214,13 @@ class SetupApproval:
     def adopt_signatures(self, earlier: "SetupApproval", now_ms: int) -> None:
         """Take over each signed, unexpired item of an earlier plan that this plan also needs."""
         unexpired = {
-            _clear_volatile_fields(step.approval): step.approval
+            clear_volatile_fields(step.approval): step.approval
             for step in earlier.steps
             if step.approval.signatures and step.approval.transaction.valid_until_ms > now_ms
         }
         self.steps = [
             step._replace(
-                approval=unexpired.pop(_clear_volatile_fields(step.approval), step.approval)
+                approval=unexpired.pop(clear_volatile_fields(step.approval), step.approval)
             )
             for step in self.steps
         ]
@@ -246,10 +265,13 @@ def _find_signature(file: BankFile, key: bytes, digest: TxDigest) -> bytes:
     return next(entry for entry in signatures if verify_spend_signature(key, digest, entry))
 
 
-def _clear_volatile_fields(approval: Approval) -> tuple[object, ...]:
+def clear_volatile_fields(approval: Approval) -> tuple[object, ...]:
+    """Return what is equal when two runs plan the same step."""
     fields: dict[str, Any] = {"id": b"", "valid_until_ms": 0}
     if isinstance(approval.transaction, OpenAccount):
         fields["seed"] = b""
+    elif isinstance(approval.transaction, Attest):  # its id is what it endorses
+        del fields["id"]
     transaction: Transaction = structs.replace(approval.transaction, **fields)
     return msgspec.msgpack.encode(transaction), approval.keys, approval.threshold
 
@@ -261,6 +283,10 @@ def _describe_transaction(step: Step, wallet: Wallet) -> Iterator[str]:
         yield f"  ({step.purpose}), for {transaction.threshold} of these keys:"
     elif isinstance(transaction, ReplaceKeys):
         yield f"Give account {transaction.holder.hex()} these keys, {transaction.threshold} to sign:"
+    elif isinstance(transaction, SetLimitSigners):
+        yield from describe_limit_signers(transaction)
+    elif isinstance(transaction, Attest):
+        yield "Endorse the following change of rules, as the limit author."
     elif isinstance(transaction, Appoint):
         yield "Replace the bank's reviewers with these accounts:"
         yield from (f"  {account.hex()}" for account in transaction.deciders)

@@ -25,16 +25,18 @@ from tallystick.cli.bank.role_keys import TEMPORARY, RoleKeys
 from tallystick.cli.bank.settings import SettingsFile
 from tallystick.cli.bank.setup_approval import SetupApproval, Step
 from tallystick.cli.bank.setup_context import Change, SetupContext, read_state
+from tallystick.cli.bank.signing_setup import plan_signed_screening
 from tallystick.cli.compliance.ledger_setup import TIMEOUT_S
 from tallystick.cli.compliance.setup_options import record_opened_account
 from tallystick.cli.founding.party_folder import KeySigner, PartyFolder
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, SETTLEMENT_ACCOUNT
-from tallystick.network.wire.transactions import ChangePolicy, ReplaceKeys
+from tallystick.network.wire.transactions import Attest, ChangePolicy, ReplaceKeys, SetSigningLimits
 from tallystick.services.iso.interbank.bank_file import BankFile
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.outcomes import Settled
+from tallystick.wallet.core.signing_limits import SIGNERS_LEVEL
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.endpoints import Timeouts
@@ -118,6 +120,11 @@ async def _check_network(context: SetupContext) -> list[str]:
         context.file.report("network", message)
     elif level == LEVEL_MIN:
         context.warn(_LEVEL_7_WARNING)
+    if context.settings.four_eyes and LEVEL_MIN <= level < SIGNERS_LEVEL:
+        context.warn(
+            f"Until protocol level {SIGNERS_LEVEL}, every approver and treasurer can pay alone, and "
+            "one reviewer can lift a block. Repeat this command after the upgrade."
+        )
     is_remote = any(not _LOOPBACK.search(node.url) for node in wallet.network.endpoints)
     if is_remote and _LOOPBACK.search(f"//{context.settings.gateway}"):
         context.warn("`gateway` is a loopback address, which other machines cannot reach.")
@@ -238,6 +245,7 @@ class SetupRun:
     async def _plan_final_changes(self, ledger: LedgerPlan, bank_file: BankFile) -> list[Change]:
         return [
             *service_settings.plan_service_settings(self.context, self._keys, ledger.accounts),
+            *await plan_signed_screening(self._store),
             *access_setup.plan_profiles(self.context, self._keys, ledger.accounts),
             *await store_setup.plan_reviewer_names(self._store, ledger.accounts),
             *self.own_file.plan_publication(bank_file),
@@ -286,16 +294,21 @@ class SetupRun:
             sender = step.approval.transaction.account
             if step.approval.missing and step.opens:
                 break
-            is_early = is_incomplete and self._replaces_service_key(step)
+            is_early = is_incomplete and self._needs_whole_plan(step)
             if step.approval.missing or is_early or sender in waiting_senders:
                 waiting_senders.add(sender)
             elif await self._send(step) != step.opens:
                 return False
         return True
 
-    def _replaces_service_key(self, step: Step) -> bool:
-        """Return whether a step would stop a service until its settings are rewritten."""
+    def _needs_whole_plan(self, step: Step) -> bool:
+        """Return whether a step must wait for all signatures: it would stop a service until its
+        settings are rewritten, or it needs another step to be safe or valid.
+        """
         transaction = step.approval.transaction
+        kinds = {type(other.approval.transaction) for other in self.approval.steps}
+        if Attest in kinds and isinstance(transaction, Attest | ChangePolicy | SetSigningLimits):
+            return True
         if isinstance(transaction, ReplaceKeys):
             return self._keys.signers[SETTLEMENT_ACCOUNT].key not in step.approval.keys
         return isinstance(transaction, ChangePolicy) and bool(transaction.roles)

@@ -26,6 +26,8 @@ from tallystick.services.books.compliance.screening.lists import (
     list_versions,
     load_list_content,
 )
+from tallystick.services.books.compliance.screening.policy import Policy
+from tallystick.services.books.compliance.screening.signed_log import read_policy
 from tallystick.services.books.config import BooksConfig, database_url, load_config
 from tallystick.services.db.connections import Database
 from tallystick.services.fraud.screening import embargoes, list_import
@@ -149,6 +151,7 @@ async def plan_screening(store: Store) -> list[Change]:
     changes = [] if store.is_ready else [Change("Create the books database.", store.prepare)]
     no_versions: list[ListVersion] = []
     versions = {version.name: version for version in await store.read(list_versions, no_versions)}
+    policy = await store.read(read_policy, Policy())
     names = [name.lower() for name in settings.lists]
     missing = set(names) - versions.keys()
     is_first_run = not context.folder.gateway_config.exists()
@@ -167,10 +170,14 @@ async def plan_screening(store: Store) -> list[Change]:
             names.append(name)
         else:
             removal = store.defer(list_import.remove_list, name)
-            changes.append(Change(f"Stop screening against the list {name}.", removal))
-    if settings.screening.embargoes:
+            verb = "Ask two reviewers to stop" if name in policy.lists else "Stop"
+            changes.append(Change(f"{verb} screening against the list {name}.", removal))
+            if name in policy.lists:  # a later run removes it
+                names.append(name)
+    is_lifting = EMBARGO_LIST in policy.lists and EMBARGO_LIST in context.state.lists
+    if settings.screening.embargoes or is_lifting:
         names.append(EMBARGO_LIST)
-    is_dual = settings.screening.dual_clearing
+    is_dual = settings.screening.dual_clearing or policy.is_enforced
     if is_dual != await store.read(hits.requires_dual_approval_to_clear, False):
         reviewers = "two reviewers" if is_dual else "one reviewer, instead of two,"
         description = f"Require {reviewers} to clear a hit."
@@ -198,6 +205,9 @@ async def _plan_embargoes(store: Store, version: ListVersion | None) -> list[Cha
     sentences = [f"Embargo {', '.join(countries)}."] if countries else []
     if lifted := ", ".join(code for code in current if code not in countries):
         sentences.append(f"Lift the embargo on {lifted}, which bank.toml does not list.")
+        required = (await store.read(read_policy, Policy())).lists.get(EMBARGO_LIST, ())
+        if any(code not in countries for code, _, _ in required):
+            sentences.append("It stays until two reviewers have signed this.")
     action = store.defer(list_import.remove_list, EMBARGO_LIST)
     if countries:
         action = store.defer(embargoes.replace_embargoes, countries)
@@ -233,6 +243,8 @@ async def _plan_import(
             ids = {entry.id for entry in decode_entries(name, stored or b"", current.digest)}
             if removed := ids - {entry.id for entry in content.entries}:
                 description += f" No longer listed: {len(removed):,}."
+                if context.settings.four_eyes:
+                    description += " Beyond the allowance, only signed removals apply."
     return [Change(description, store.defer(list_import.import_list, name, content))]
 
 

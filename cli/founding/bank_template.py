@@ -31,6 +31,11 @@ gateway = {gateway}
 exchange = {exchange}
 # banks = [{banks}]
 
+# No one member of staff can pay, change a rule, clear a sanctions hit or weaken screening.
+four_eyes = true
+# payers = ["Tara Novak"]             # exceptions, who pay alone within the gateway's limits
+# readers = ["Rui Costa"]             # staff who only read
+
 # The defaults are SQLite and key files.
 # database = "postgresql://tallystick@db.example/books"
 # hsm = "pkcs11:token=bank?module-path=/usr/lib/softhsm/libsofthsm2.so&pin-source=file:hsm.pin"
@@ -54,8 +59,12 @@ exchange = {exchange}
 [approvers]
 # "Anna Meier" = "02..."
 
+# Treasurers prepare and sign the bank's own payments.
+[treasurers]
+# "Tara Novak" = "02..."
+
 # Reviewers are your compliance officers. They decide on held payments and sanctions hits.
-# Name at least two.
+# Name at least two. The first one also endorses each change of the bank's rules.
 [reviewers]
 # "Carla Diaz" = "02..."
 # "Dev Patel" = "03..."
@@ -68,6 +77,7 @@ exchange = {exchange}
 
 [screening]
 embargoes = []                        # countries, such as ["IR", "KP"]
+# removal_allowance = 10              # list entries that may be removed without two signatures
 """
 _ASSET: Final = """\
 [[asset]]

@@ -32,6 +32,9 @@ LISTED_PERSON: Final = "Ignatz Velmarkt"
 """A further name that both banks list. Its hit is confirmed, which the others' are not."""
 APPROVERS: Final = ("Anna Meier", "Ben Okafor")
 OFFICERS: Final = ("Olga Berg", "Omar Lindt")
+"""The first one is the limit author."""
+TREASURER: Final = "Tara Novak"
+"""The only person who may pay alone."""
 SERVICES: Final = "services"
 """The name of the `bank run` process."""
 SETUP_RUNS_MAX: Final = 10
@@ -62,7 +65,7 @@ action = "{action}"
 
 @dataclass(slots=True)
 class StaffMember:
-    """An approver or a compliance officer. Their key is outside the bank's folder."""
+    """An approver, a treasurer or a compliance officer. Their key is outside the bank's folder."""
 
     name: str
     bank: "ProductionBank"
@@ -81,7 +84,7 @@ class StaffMember:
     @property
     def account(self) -> str:
         """An officer's reviewer account, or the settlement account, in hex."""
-        if self.name in APPROVERS:
+        if self.name not in OFFICERS:
             return self.bank.settlement_account
         return self.bank.accounts[f"reviewer {_to_file_name(self.name)}"]
 
@@ -91,7 +94,11 @@ class StaffMember:
 
     def run(self, *args: str, signs: bool = False, exit_code: int | Container[int] = 0) -> str:
         """Run a command with the person's token and, if it `signs`, their key and account."""
-        key_options = (*self.key_options, "--account", self.account) if signs else ()
+        key_options: tuple[str, ...] = (
+            (*self.key_options, "--account", self.account) if signs else ()
+        )
+        if args[0] == "hits" and args[1] in ("clear", "return", "waive", "approve"):
+            key_options = self.key_options
         token_option = "--token-file", str(self.token_file)
         return self.bank.run(*args, *token_option, *key_options, exit_code=exit_code)
 
@@ -133,7 +140,7 @@ class ProductionBank:
         self.hub = PaymentHub(self.bic, self.iso_config.with_name("messages"))
         homes = self.folder.parent / "staff" / self.name
         homes.mkdir(parents=True, mode=0o700)
-        for name in (*APPROVERS, *OFFICERS):
+        for name in (*APPROVERS, *OFFICERS, TREASURER):
             first_name, password = name.split()[0].lower(), secrets.token_urlsafe(18)
             keystore, password_file = homes / f"{first_name}.json", homes / f"{first_name}.password"
             create_private_file(password_file, password.encode())
@@ -209,12 +216,16 @@ class ProductionBank:
             "fraud_listen": f"127.0.0.1:{self.fraud_port}",
             "exchange": "../exchange",
             "banks": [name for name in LISTED_BY_BANK if name != self.name],
+            "four_eyes": True,
+            "payers": [TREASURER],
+            "readers": ["Rui Costa"],
             **values,
         }
         keys = {person.name: person.signer.key.hex() for person in self.staff.values()}
         tables = {
             "approvers": {json.dumps(name): keys[name] for name in APPROVERS},
             "reviewers": {json.dumps(name): keys[name] for name in OFFICERS},
+            "treasurers": {json.dumps(TREASURER): keys[TREASURER]},
             "lists": {"own": "own.csv"} | {name: str(path) for name, path in lists.items()},
         }
         return (
@@ -250,6 +261,25 @@ class ProductionBank:
         path = self.folder / SETTINGS_FILE
         path.write_text(edit(path.read_text()))
 
+    def edit_fraud_settings(self, text: str) -> None:
+        """Replace `fraud.toml`, and wait until the fraud service has restarted."""
+        count = self._count_announcements()
+        self.fraud_config.write_text(text)
+        self.wait_until_ready(count + 1)
+
+    def sign_screening_changes(self) -> None:
+        """Have both officers sign every change of screening that waits."""
+        for change in self.staff["olga"].query("hits", "changes")["changes"]:
+            for name in ("olga", "omar"):
+                self.staff[name].run("hits", "approve", change["id"])
+
+    def change_rules(self, change: Mapping[str, Any]) -> None:
+        """Apply a change file's content, which one officer endorses and the other signs."""
+        with self.staff["olga"].open_wallet() as author, self.staff["omar"].open_wallet() as wallet:
+            plan = wallet.plan_change(change)
+            if not (outcome := author.endorse(plan) and wallet.apply_change(plan)):
+                raise ScriptError(f"the rules of {self.name} did not change: {outcome}")
+
     def apply_settings(self, approver: StaffMember | None = None) -> int:
         """Repeat `bank setup`, and wait until the running services use the result. Return the
         number of approval files, which the offline root keys sign, or else `approver`.
@@ -272,6 +302,9 @@ class ProductionBank:
             if result["status"] == "awaiting_banks":
                 continue
             file_count += 1
+            if result["missing_signatures"].get("limit_author"):
+                key_options = self.staff["olga"].key_options
+                self.run("approval", "sign", self.layout.approval_file.name, *key_options)
             if approver is None:
                 self.safe.sign(self.layout.approval_file)
             else:

@@ -1,6 +1,7 @@
 """Sets up two banks with `bank setup` on one founded network, and changes them afterwards.
 
-`alpha` has the validator, one root key and the asset. `beta` has an observer and two root keys.
+`alpha` has the validator, one root key and the asset. `beta` has an observer and two root keys,
+and a file from before `four_eyes`.
 Each test asks for the `Stage` that it needs. Sorted by stage, they all share one network.
 """
 
@@ -37,9 +38,11 @@ from tallystick.cli.bank.backup import check_last_backup
 from tallystick.cli.bank.checks import BankChecks
 from tallystick.cli.bootstrap.tokens import load_issuer
 from tallystick.cli.founding.node_process import is_node_running
+from tallystick.cli.fraud.support import query_books
 from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.services.books.backup.sqlite_store import SqliteStore
+from tallystick.services.books.compliance.screening.signed_log import add_signature, list_proposals
 from tallystick.services.books.database.store.backup_status import read_backup_status
 from tallystick.services.fraud.config import load_config as load_fraud_config
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
@@ -48,6 +51,7 @@ from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.services.personal_data.payee_entry import bic_identifier, build_payee
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.screening_statements import compute_statement_digest
 from tests.books.postgres import server
 from tests.e2e.ceremony import Ceremony, wait_until
 from tests.e2e.gateway import build_message
@@ -139,6 +143,19 @@ class Bank:
     def screen(self, *arguments, code=0) -> None:
         options = "--config", self.folder / "fraud/fraud.toml", "--bank", self.name
         run("fraud", "screening", *arguments, *options, code=code)
+
+    def approve_screening_changes(self) -> None:
+        """Sign as both reviewers in the database, because the books service does not run."""
+
+        def sign(connection):
+            for proposal in list_proposals(connection, 1):
+                for name in ("Carla Díaz", "Dev"):
+                    signer = LocalSigner.from_keystore(self.keystore(name), "secret")
+                    signature = signer.sign(compute_statement_digest(proposal.statement))
+                    add_signature(connection, 1, proposal.change, signature.hex())
+
+        config = load_fraud_config(self.folder / "fraud/fraud.toml")
+        query_books(config, lambda books: books.database.write_durably(sign))
 
     def back_up(self, *options, keys="keys", code=0):
         folders = "--to", self.root / "data", "--keys-to", self.root / keys
@@ -239,6 +256,7 @@ def found_network(root: Path, collector: Collector) -> Iterator[tuple[Bank, Bank
         ceremony.finish("alpha", "beta")
         alpha.fill_in("BANKDEFF")
         beta.fill_in("BANKFRPP")
+        beta.edit("four_eyes = true", "# four_eyes = true")
         yield alpha, beta
     finally:
         ceremony.stop_nodes()
@@ -460,7 +478,9 @@ def edited_bank(banks) -> Iterator[Bank]:
     yield alpha
     for name, content in files.items():
         (alpha.folder / name).write_bytes(content)
-    alpha.set_up(*alpha.unlock("Anna Meier"))
+    if "Not in force yet" in str(alpha.set_up(*alpha.unlock("Anna Meier"))["warnings"]):
+        alpha.approve_screening_changes()
+        assert "Not in force yet" not in str(alpha.set_up()["warnings"])
 
 
 def test_setup_renews_expired_tokens_but_signs_no_foreign_claims(banks) -> None:
@@ -509,7 +529,18 @@ def test_list_with_a_future_date_is_reported_and_then_replaced(edited_bank) -> N
     (bank.folder / "own.csv").write_text(f"{header}1,Company,Tolvermere Trading,,2999-01-01\n")
     assert "dated 2999-01-01, which is in the future" in bank.fail_setup()
     (bank.folder / "own.csv").write_text(f"{header}2,Company,Zandovar Freight,,2025-01-01\n")
-    assert bank.set_up()["plan"] == ["Import the list own. Entries: 1. No longer listed: 1."]
+    (line,) = bank.set_up()["plan"]
+    assert line.startswith("Import the list own. Entries: 1. No longer listed: 2. Beyond the")
+
+
+def test_four_eyes_is_turned_off_only_with_signatures(edited_bank) -> None:
+    bank = edited_bank
+    bank.edit("four_eyes = true", "")
+    assert "Not in force yet: Stop requiring" in str(bank.set_up()["warnings"])
+    bank.screen("set", "--no-dual-clearing", code=1)
+    bank.approve_screening_changes()
+    assert bank.set_up()["plan"] == []
+    bank.screen("set", "--no-dual-clearing")
 
 
 def test_plan_shows_what_it_undoes(edited_bank) -> None:
@@ -771,9 +802,14 @@ def test_offline_root_key_signs_a_new_reviewer_and_a_new_asset(network) -> None:
     alpha.edit("\nmay_wait", "\n# ours\nanswer_s = 9\nmay_wait", "iso/iso.toml")
     alpha.rename("Alpha Savings")
 
-    assert alpha.set_up(code=3)["missing_signatures"] == {"root": 1, "approvers": 1}
+    report = alpha.set_up(code=3)
+    assert report["missing_signatures"] == {"root": 1, "approvers": 1, "limit_author": 1}
+    assert "two must release above 0.00 CHF for 7 more days" in str(report["plan"])
+    alpha.set_up(*alpha.unlock("Carla Díaz"), code=3)
     alpha.sign_offline(*root_key)
     report = alpha.set_up(*alpha.unlock("Anna Meier"))
+    findings = str(list(BankChecks(alpha.folder).check_ledger()))
+    assert "two reviewers must release above 0.00 CHF, because one root key" in findings
 
     with alpha.connect() as wallet:
         reviewers = APPOINTMENT.decode(wallet.state_record("appointed/1").value).deciders
@@ -843,6 +879,28 @@ def test_file_cannot_claim_a_branch_of_another_banks_bic(network, monkeypatch) -
     alpha.set_up()
 
 
+def turn_on_four_eyes(bank: Bank) -> None:
+    if "# four_eyes" in (bank.folder / "bank.toml").read_text():
+        bank.edit("# four_eyes", "four_eyes")
+    bank.set_up(*bank.unlock("Anna Meier"))
+
+
+def test_existing_bank_adds_four_eyes_and_a_payer(network) -> None:
+    _, beta = network.prepare(Stage.CHANGED, leaves=Stage.MOVED)
+    account = beta.set_up("--dry-run")["accounts"]["settlement-account"]
+    assert not load_fraud_config(beta.folder / "fraud/fraud.toml").screening_log
+    beta.edit("# four_eyes", 'payers = "Tara"\nfour_eyes')
+    beta.add("treasurers", "Tara")
+    plan = str(beta.set_up("--dry-run")["plan"])
+    for text in ("alone: the gateway, Tara.", "the limit author", "two reviewers' signatures"):
+        assert text in plan
+    with beta.connect() as wallet:
+        assert wallet.limit_signers(account) == ()
+        turn_on_four_eyes(beta)
+        assert len(wallet.limit_signers(account)) == 2
+    assert beta.set_up()["plan"] == []
+
+
 def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(
     network, monkeypatch
 ) -> None:
@@ -866,6 +924,7 @@ def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(
 
 def test_keys_move_to_an_hsm_with_one_line(network, hsm) -> None:
     _, beta = network.prepare(Stage.MOVED)
+    turn_on_four_eyes(beta)
     before = beta.set_up("--dry-run")["accounts"]
     uri = hsm.uri("bank", "KEY").replace(";object=KEY", "")
     beta.edit("# hsm = ", f'hsm = "{uri}"  # ')
@@ -884,6 +943,7 @@ def test_keys_move_to_an_hsm_with_one_line(network, hsm) -> None:
     with beta.connect() as wallet:
         assert open_signer(gateway.keystore).key in wallet.balance(gateway.account).keys
         assert wallet.signing_limits(gateway.account)
+        assert open_signer(gateway.keystore).key in wallet.limit_signers(gateway.account)
     opener = "--network", beta.folder, "--as", "account-opener"
     run("account", "open", "--key", beta.create_key("customer"), *opener)
     assert beta.set_up()["plan"] == []

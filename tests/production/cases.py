@@ -53,3 +53,7 @@ def list_cases(bank: ProductionBank, name: str) -> list[dict]:
 def wait_for_case(bank: ProductionBank, name: str) -> dict:
     (case,) = wait_until(lambda: list_cases(bank, name), f"no case about {name}", BUSY_S)
     return bank.staff["olga"].fetch(f"/v1/cases/{case['number']}")
+
+
+def decide(bank: ProductionBank, officer: str, command: str, hit) -> str:
+    return bank.staff[officer].run("hits", command, str(hit.case), hit.id, "--reason", "Checked")

@@ -116,8 +116,7 @@ class DelegatedSite(Site):
     def _set_screening_rule(self, if_missing: str) -> None:
         rule = {"asset": ASSET, "measure": "screening", "action": "reject", "wait": "2 s"}
         rules = [rule | {"tier": tier, "if_missing": if_missing} for tier in (1, ROWS_TIER)]
-        with self.open_reviewer_wallet() as reviewer:
-            assert reviewer.apply_change({"bank_rule": rules})
+        self.production_bank.change_rules({"bank_rule": rules})
 
 
 def start_webhook_receiver(stack: ExitStack, network: ProductionNetwork) -> WebhookReceiver:

@@ -2,17 +2,22 @@
 
 from itertools import permutations
 
+from eth_account import Account
+
 from localnet.hub_messages import Order
 from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
-from localnet.production_bank import LISTED_PERSON, ProductionBank
-from tests.production.cases import find_open_hit, hold_back, read_blocked_minor, wait_until_blocked
+from localnet.production_bank import LISTED_PERSON
+from tests.books.approvers import sign_form_with_key
+from tests.production.cases import (
+    decide,
+    find_open_hit,
+    hold_back,
+    read_blocked_minor,
+    wait_until_blocked,
+)
 from tests.production.pages import connect_to_books, sign_in
-
-
-def decide(bank: ProductionBank, officer: str, command: str, hit) -> str:
-    return bank.staff[officer].run("hits", command, str(hit.case), hit.id, "--reason", "Checked")
 
 
 def assert_no_reason(production: ProductionNetwork, order: Order) -> None:
@@ -52,10 +57,10 @@ def test_incoming_payment_is_released_by_two_officers(production):
         order, hit = hold_back(payer, payee, "32.00")
         assert "second officer" in decide(payee, "olga", "clear", hit)
         form = {"action": "clear_hit", "alert": hit.alerts[0], "text": "A namesake."}
-        assert (
-            sign_in(payee, payee.staff["omar"].token).send(f"/cases/{hit.case}", **form).status
-            == 303
-        )
+        omar, path = payee.staff["omar"], f"/cases/{hit.case}"
+        user = sign_in(payee, omar.token)
+        secret = Account.decrypt(omar.keystore.read_text(), omar.password_file.read_text())
+        assert user.post(path, sign_form_with_key(user.send(path, **form), secret)).status == 303
         assert payee.hub.wait_for_incoming(order).find("Dbtr/Nm") == payee.listed_name
         assert read_blocked_minor(payee) == blocked_minor
 

@@ -12,6 +12,11 @@ from sqlalchemy import Connection, case, select, update
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.compliance.cases.payment_enforcement import Enforcement
+from tallystick.services.books.compliance.cases.unlisted_hits import (
+    NO_MESSAGE,
+    derive_hit_id,
+    raise_hit_alert,
+)
 from tallystick.services.books.compliance.screening import releases
 from tallystick.services.books.compliance.screening.hits import (
     RESCREEN_MESSAGES,
@@ -22,6 +27,7 @@ from tallystick.services.books.compliance.screening.lists import ListVersion, li
 from tallystick.services.books.compliance.screening.policy import Policy, Release, Settings
 from tallystick.services.books.compliance.screening.signed_log import lock_policy, read_policy
 from tallystick.services.books.compliance.screening.stopped_payments import (
+    FINAL_STATES,
     StoppedPayment,
     update_payment,
 )
@@ -31,6 +37,7 @@ from tallystick.services.db.changes import Topic, change_rows
 from tallystick.services.db.connections import Database
 from tallystick.services.fraud.screening.hit_alerts import Finding
 from tallystick.services.fraud.screening.list_removals import collect_marks, read_entries
+from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 log = structlog.get_logger("fraud")
@@ -95,6 +102,10 @@ class SignatureCheck:
     def is_payment_signed(self, connection: Connection, enforcement: Enforcement) -> bool:
         """Return whether a stopped payment's clearances, return and waiver are all signed."""
         payment, states = enforcement.payment, dict(enforcement.hits)
+        if payment.state in FINAL_STATES:
+            return True
+        if enforcement.has_message:  # the gateway clears this hit, and the message is screened
+            states.pop(derive_hit_id(NO_MESSAGE, payment.digest), None)
         return self.verify_states(connection, payment.bank, states) == states and all(
             self._is_signed(self._read_policy(connection, payment.bank), release)
             for release in releases.list_payment_releases(payment)
@@ -127,6 +138,9 @@ class SignatureCheck:
         hits, payments = releases.load_decisions(connection, bank)
         suspects = {hit_id for hit_id in hits if hits[hit_id] not in policy.releases}
         suspects |= self._refused_hits.intersection(hits)
+        for batch in batched(list(suspects)):  # `is_payment_signed` waits for their messages
+            digests = connection.scalars(select(BLOCKED.c.digest).where(BLOCKED.c.hit.in_(batch)))
+            suspects -= {derive_hit_id(NO_MESSAGE, digest) for digest in digests}
         return self.find_unsigned_hits(connection, bank, suspects), [
             payment for release, payment in payments.items() if not self._is_signed(policy, release)
         ]
@@ -140,6 +154,11 @@ class SignatureCheck:
             change_rows(connection, Topic.RECORDS, reopening.filter_by(id=hit_id))
             is_stopped = STOPPED.c.digest.in_(select(BLOCKED.c.digest).filter_by(hit=hit_id))
             connection.execute(update(STOPPED).where(is_stopped).values(due_ms=0))
+        for hit in load_hits(connection, self._vault, bank, hit_ids):
+            reason = "The hit was cleared without valid signatures of two reviewers. Decide again."
+            raise_hit_alert(
+                connection, self._vault, bank, hit, "Unsigned clearance", reason, unix_ms()
+            )
         for payment in payments:
             state = "held" if payment.state in releases.UNSENT_RETURN_STATES else payment.state
             update_payment(connection, payment, state=state, is_waived=False, due_ms=0)

@@ -7,8 +7,10 @@ import pytest
 
 from tallystick.cli.bank.ledger_checks import LedgerState, check_ledger_state
 from tallystick.cli.bank.settings import AssetSettings, BankSettings
+from tallystick.cli.bank.staff_checks import check_staff
 from tallystick.cli.doctor.findings import Verdict
 from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.books.compliance.screening.policy import Policy, Settings
 from tallystick.wallet.core.signing_limits import SigningAllowance
 from tallystick.wallet.reads.node_reader import Balance
 
@@ -94,3 +96,21 @@ def test_level_7_names_controls_that_it_cannot_enforce():
         f"WARNING {capability}" for capability in ("send", "screen", "approve")
     }
     assert any("Protocol level 7 does not enforce the 24-hour limit" in line for line in problems)
+
+
+@pytest.mark.parametrize(
+    ("change", "reviewers", "expected"),
+    [
+        ({}, (CARLA, DEV), []),
+        ({"limit_signers": ()}, (CARLA, DEV), ["ERROR"]),
+        ({"limit_signers": (), "level": 8}, (CARLA, DEV), ["WARNING"]),
+        ({}, (CARLA, STRANGER), ["ERROR"]),
+    ],
+)
+def test_four_eyes_is_compared_with_the_ledger_and_the_log(change, reviewers, expected):
+    state = replace(HEALTHY, **{"level": 9, "limit_signers": (GATEWAY,)} | change)
+    policy = Policy(Settings(four_eyes=True), {key.hex(): key for key in reviewers})
+    results = check_staff(state, policy, replace(SETTINGS, four_eyes=True), "set up")
+    findings = [finding for _, finding in results]
+    assert [item.severity.name for item in findings if item.subject != "alone"] == expected
+    assert findings[0].message.startswith("Anna can pay 10 USD") == bool(change)

@@ -469,3 +469,20 @@ def test_bank_file_may_be_reformatted_but_has_no_duplicate_keys() -> None:
     assert decode_bank_file(content) == file
     with pytest.raises(Refused, match="duplicate keys"):
         decode_bank_file(content.replace(b'"bic"', b'"bic": "BANKFRPP", "bic"'))
+
+
+@pytest.mark.parametrize(
+    ("top", "end", "problem"),
+    [
+        ('payers = ["Anna Meier"]', "", "payers: requires four_eyes"),
+        ('four_eyes = true\npayers = "Ana Meier"', "", "did you mean 'Anna Meier'"),
+        ('four_eyes = true\npayers = ["Carla"]', "", "no treasurer or approver"),
+        ('readers = ["carla"]', "", "also in reviewers.Carla"),
+        ("", f'[treasurers]\nTara = "{DEV.key.hex()}"', "same name or key"),
+        ("four_eyes = true", "[screening]\ndual_clearing = false", "cannot be false"),
+        ("", "[screening]\nremoval_allowance = 101", "must be 0 to 100"),
+    ],
+)
+def test_contradictory_staff_settings_are_reported(tmp_path, top, end, problem):
+    with pytest.raises(ConfigError, match=problem):
+        load(tmp_path, f"{top}\n{TEXT}{end}")

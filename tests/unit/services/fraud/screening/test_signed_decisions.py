@@ -1,0 +1,293 @@
+"""An insider with tokens, the settings or the database cannot free money or weaken screening."""
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+from sqlalchemy import delete, insert, select, update
+
+from tallystick import LocalSigner
+from tallystick.cli.bank.signing_setup import update_log
+from tallystick.common.errors import OperationalError
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.backup.screening_state import (
+    merge_screening_state,
+    read_lists_and_hits,
+)
+from tallystick.services.books.compliance.cases import signed_changes
+from tallystick.services.books.compliance.cases.actions import CaseAction, CaseChange, change_case
+from tallystick.services.books.compliance.cases.filing import file_alerts
+from tallystick.services.books.compliance.cases.queries import load_case_file
+from tallystick.services.books.compliance.screening import hits, lists, signed_log
+from tallystick.services.books.compliance.screening.policy import Appointment, Entry, Settings
+from tallystick.services.books.compliance.screening.tables import HITS, LISTS, LOG
+from tallystick.services.books.database.visibility import Viewer, require_officer
+from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
+from tallystick.services.fraud.screening.entries import ListEntry, encode_entries
+from tallystick.services.fraud.screening.list_import import remove_list
+from tallystick.services.fraud.screening.screener import Screener
+from tallystick.wallet.core.screening_statements import compute_statement_digest
+from tests.books.ledgers import ALDER
+from tests.unit.services.fraud.screening.screening_bank import VARNIK
+from tests.unit.services.fraud.screening.screening_requests import bank, parties
+
+__all__ = ["bank", "parties"]  # fixtures
+
+OLGA, OMAR, EVE, MALLORY = (LocalSigner.generate() for _ in range(4))
+OFFICER = require_officer(Viewer("token:olga", participant=ALDER), compliance=True)
+SETTINGS = Settings(four_eyes=True, screening_threshold=80, require_payee_name=True)
+OTHERS = [ListEntry(name, "organization", name) for name in ("Quarnwick", "Zandovar", "Tolvermere")]
+
+
+def sign(signer, statement):
+    return signer.sign(compute_statement_digest(statement)).hex()
+
+
+class Desk:
+    """A bank with one listed payee, its operator and its reviewers."""
+
+    def __init__(self, bank, parties):
+        self.bank, self.parties, self.pin = bank, parties, ""
+        self.read, self.write = bank.database.read, bank.database.write_durably
+
+    async def set_up(self, reviewers=(OLGA, OMAR), **changes):
+        keys = {signer.key.hex(): signer.key for signer in reviewers}
+        arguments = self.bank.vault, ALDER, replace(SETTINGS, **changes), keys, self.pin
+        self.pin = await self.write(update_log, *arguments)
+        await self.restart()
+
+    async def restart(self, threshold=80, **options):
+        bank, pins = self.bank, {str(ALDER): self.pin}
+        bank.screener = Screener(bank.books, bank.vault, threshold, pins=pins, **options)
+        await bank.screener.reload_lists()
+
+    async def is_hit(self):
+        await self.bank.screener.reload_lists()
+        return await self.bank.is_hit(self.parties.own, self.parties.payee)
+
+    async def sweep(self):
+        await self.bank.screener.signatures.undo_unsigned_decisions(self.bank.database)
+
+    async def execute(self, *arguments):
+        await self.write(lambda connection: connection.execute(*arguments))
+
+    async def save(self, *tables):
+        """Return a function that puts these tables' current rows back."""
+        rows = await self.read(lambda db: [db.execute(select(t)).mappings().all() for t in tables])
+
+        async def put_back():
+            for table, saved in zip(tables, rows, strict=True):
+                await self.execute(delete(table))
+                await self.execute(insert(table), list(map(dict, saved)))
+
+        return put_back
+
+    async def decide(self, signature="", action=CaseAction.CLEAR_HIT):
+        await file_alerts(self.bank.books, 1)
+        case = await self.bank.books.run_query(load_case_file, OFFICER, 1)
+        change = CaseChange(action, "Checked.", alert=case.alerts[0].id, signature=signature)
+        await change_case(self.bank.books, OFFICER, 1, change, 2)
+
+    async def clear(self, *signers):
+        with pytest.raises(signed_log.SignatureRequired) as required:
+            await self.decide()
+        signatures = [sign(signer, required.value.statement) for signer in signers]
+        for signature in signatures:
+            await self.decide(signature)
+        return signatures
+
+    async def approve(self, *signers):
+        (change,) = await self.read(signed_changes.list_changes, ALDER)
+        for signer in signers or (OLGA, OMAR):
+            signature = signer and sign(signer, change.statement)
+            await signed_changes.decide_change(self.bank.books, OFFICER, change.id, signature, 2)
+        return change
+
+
+@pytest.fixture
+async def desk(bank, parties):
+    await bank.publish_list(VARNIK, *OTHERS)
+    await bank.name(parties.payee, "Oskel Varnick")
+    desk = Desk(bank, parties)
+    await desk.set_up()
+    assert await desk.is_hit()
+    return desk
+
+
+async def test_clearance_needs_two_reviewers_keys_and_outlives_their_departure(desk):
+    await desk.clear(OLGA)
+    for signer, message in ((OLGA, "already signed"), (EVE, "not a reviewer's")):
+        with pytest.raises(Refused, match=message):
+            await desk.clear(signer)
+    with pytest.raises(Refused, match="not a reviewer's"):
+        await desk.decide("no hex")
+    assert await desk.is_hit()
+    await desk.clear(OMAR)
+    await desk.set_up((EVE, MALLORY))
+    await desk.sweep()
+    assert await desk.is_hit() is False
+
+
+async def test_removed_reviewers_first_signature_is_void(desk):
+    await desk.clear(OLGA)
+    await desk.set_up((OMAR, EVE))
+    await desk.clear(OMAR)
+    assert await desk.is_hit()
+
+
+@pytest.mark.parametrize("tables", [(HITS,), (HITS, LOG)], ids=["row", "row and log"])
+async def test_clearance_cannot_be_replayed_after_a_confirmation(desk, tables):
+    signature, _ = await desk.clear(OLGA, OMAR)
+    put_back = await desk.save(*tables)
+    await desk.decide(action=CaseAction.CONFIRM_HIT)
+    assert await desk.is_hit()
+    with pytest.raises(Refused, match="has changed"):
+        await desk.decide(signature)
+    await put_back()
+    assert await desk.is_hit() is None
+    await desk.sweep()
+    assert await desk.is_hit()
+    await desk.clear(OLGA, OMAR)
+    assert await desk.is_hit() is False
+
+
+async def test_edited_row_and_self_appointed_reviewers_clear_nothing(desk):
+    await desk.execute(update(HITS).values(state="cleared", decided_ms=1))
+    assert await desk.is_hit() is None
+    await desk.sweep()
+    await desk.write(
+        signed_log.append_entry, ALDER, Appointment({"E": EVE.key, "M": MALLORY.key}, b"")
+    )
+    assert await desk.is_hit()  # an instance with the old pin goes on until a new key signs
+    await desk.clear(EVE, MALLORY)
+    assert await desk.is_hit() is None
+    await desk.set_up()
+    assert await desk.is_hit() is None
+
+
+async def test_small_removals_add_up_against_the_signed_allowance(desk):
+    await desk.set_up(removal_allowance=2)
+    await desk.bank.publish_list(*OTHERS)
+    assert await desk.is_hit()  # the allowance is not signed yet
+    await desk.bank.publish_list(VARNIK, *OTHERS)
+    await desk.approve()
+    for count in (2, 1):
+        await desk.bank.publish_list(VARNIK, *OTHERS[:count])
+        assert (await desk.read(lists.list_versions))[0].entries == count + 1
+    await desk.bank.name(desk.parties.twin, "Zandovar")
+    await desk.bank.publish_list(*OTHERS[:2])
+    assert await desk.is_hit()
+    assert await desk.bank.is_hit(desk.parties.own, desk.parties.twin)
+    assert (await desk.approve()).names == ["VARNIK, Oskel (7)"]
+    await desk.bank.publish_list(*OTHERS[:2])
+    assert await desk.is_hit() is False
+    await desk.bank.publish_list(VARNIK, *OTHERS)
+    await desk.bank.publish_list(OTHERS[0])
+    assert await desk.is_hit()  # the signatures covered only the earlier listing
+
+
+async def test_altered_entry_counts_as_a_removal_but_a_new_alias_does_not(desk):
+    for change, count in (
+        ({"name": "Nobody"}, 1),
+        ({"kind": "vessel"}, 1),
+        ({"birth_dates": ("1900",)}, 1),
+        ({"aliases": ("Oz",), "remarks": "Moved."}, 0),
+    ):
+        put_back = await desk.save(LISTS, LOG)
+        await desk.bank.publish_list(replace(VARNIK, **change), *OTHERS)
+        assert len(await desk.read(signed_log.list_proposals, ALDER)) == count
+        assert await desk.is_hit()
+        await put_back()
+
+
+async def test_list_or_embargo_is_removed_only_with_signatures(desk):
+    for countries in ("IR KP", "CU KP"):
+        await desk.write(replace_embargoes, ALDER, [countries], 1)
+    assert await desk.read(read_embargoes, ALDER) == ["CU", "IR", "KP"]
+    declined = await desk.approve(OLGA, None)
+    await desk.write(replace_embargoes, ALDER, ["CU KP"], 1)
+    assert (await desk.approve()).statement != declined.statement
+    await desk.write(replace_embargoes, ALDER, ["CU KP"], 1)
+    assert await desk.read(read_embargoes, ALDER) == ["CU", "KP"]
+    for signer in (OLGA, OMAR):
+        assert not await desk.write(remove_list, ALDER, "test", 1)
+        await desk.approve(signer)
+    assert await desk.write(remove_list, ALDER, "test", 1)
+
+
+async def test_list_that_was_edited_in_the_database_clears_nothing(desk):
+    content, digest = encode_entries(tuple(OTHERS))
+    await desk.execute(update(LISTS).values(content=content, digest=digest))
+    assert await desk.is_hit()
+    await desk.restart()
+    assert await desk.is_hit() is None
+    await desk.bank.publish_list(VARNIK, *OTHERS)
+    assert await desk.is_hit()
+
+
+async def test_weaker_settings_apply_only_once_signed(desk):
+    await desk.set_up(screening_threshold=100)
+    desk.pin = ""
+    await desk.restart(100, require_payee_name=False)
+    assert await desk.is_hit()
+    assert await desk.bank.is_hit(desk.parties.own, desk.parties.twin) is None
+    for name in ("dual_clearing", "holds_back_hits"):
+        with pytest.raises(OperationalError, match="four_eyes"):
+            await desk.write(hits.update_settings, ALDER, **{name: False})
+    await desk.approve()
+    assert await desk.is_hit() is False
+
+
+async def test_turning_off_needs_signatures_and_turning_on_keeps_decisions(desk):
+    await desk.set_up(four_eyes=False)
+    await desk.clear(OLGA)
+    await desk.approve()
+    await desk.set_up(four_eyes=False)
+    await desk.decide()
+    await desk.set_up()
+    await desk.sweep()
+    assert (await desk.read(signed_log.read_policy, ALDER)).is_enforced
+    assert await desk.is_hit() is False
+
+
+@pytest.mark.parametrize("damage", ["deleted", "unsigned entry", "other pin"])
+async def test_lost_log_is_replaced_only_with_signatures(desk, damage):
+    await desk.clear(OLGA, OMAR)
+    policy = await desk.read(signed_log.read_policy, ALDER)
+    if damage == "deleted":
+        await desk.execute(delete(LOG))
+    elif damage == "other pin":
+        desk.pin = "ab"
+    else:
+        content = msgspec.msgpack.encode(Entry(Settings(), [], policy.head))
+        await desk.execute(insert(LOG).values((ALDER, policy.length + 1, "", content)))
+    await desk.restart()
+    assert await desk.is_hit() is None
+    await desk.set_up()
+    pin, desk.pin = desk.pin, ""
+    await desk.restart()
+    assert await desk.is_hit() is None
+    desk.pin = pin
+    for signer in (OLGA, OMAR):
+        assert "test (4)" in (await desk.approve(signer)).statement
+        await desk.set_up()
+    await desk.sweep()
+    assert await desk.is_hit()
+
+
+@pytest.mark.parametrize("is_store_lost", [False, True])
+async def test_restore_voids_earlier_signatures(desk, is_store_lost):
+    restore_backup = await desk.save(HITS, LOG)
+    signature, _ = await desk.clear(OLGA, OMAR)
+    if is_store_lost:
+        await restore_backup()
+    else:
+        await desk.set_up(screening_threshold=75)  # the backup lacks the new pin
+    old_state = await desk.read(read_lists_and_hits)
+    await restore_backup()
+    await desk.write(merge_screening_state, desk.bank.vault, old_state)
+    await desk.bank.publish_list(VARNIK, *OTHERS)
+    assert await desk.is_hit()
+    with pytest.raises(Refused, match="has changed"):
+        await desk.decide(signature)
+    await desk.execute(update(HITS).values(state="cleared", decided_ms=1))
+    assert await desk.is_hit() is None
