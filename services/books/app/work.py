@@ -167,5 +167,6 @@ class _WorkFinder:
     def add_screening_changes(self, work: Work) -> Work:
         officer = self._request.require_officer()
         proposals = list_proposals(self._snapshot.connection, officer.bank)
-        changes = [item.statement for item in proposals if officer.name not in item.signed_by]
+        name = officer.name.rpartition("/")[2]
+        changes = [item.statement for item in proposals if name not in item.signed_by]
         return work._replace(total=work.total + len(changes), changes=changes)

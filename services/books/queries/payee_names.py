@@ -89,7 +89,7 @@ def find_own_accounts(snapshot: ReadSnapshot, viewer: Viewer) -> set[bytes]:
 
     `olga.berg@bank.example` also stands for Olga Berg. The result grants nothing.
     """
-    name = get_user_name(viewer)
+    name = get_user_name(viewer).rpartition("/")[2]  # without its identity provider
     spellings = {name, re.sub("[._-]", " ", name.partition("@")[0])}
     return {
         account for text in spellings for account in find_payee_accounts(snapshot, viewer, text)

@@ -18,7 +18,7 @@ from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, ApprovalActions
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
-from tallystick.services.books.queries.payee_names import load_account_names
+from tallystick.services.books.queries.payee_names import attach_payee_names, load_account_names
 from tallystick.services.books.queries.payments import get_payment_legs
 from tallystick.services.books.web.browser_signatures import build_signing_template_values
 from tallystick.services.books.web.formatting import Zone
@@ -105,8 +105,8 @@ def name_accounts(
     parties = load_parties_by_account(snapshot, accounts)
     names = load_account_names(snapshot, viewer, accounts)
     return {
-        account: _format_party(replace(party, name=names.get(account, "")), terms)
-        for account, party in parties.items()
+        account: _format_party(replace(party, name=party.name or names.get(account, "")), terms)
+        for account, party in attach_payee_names(snapshot, viewer, parties).items()
     }
 
 
