@@ -23,10 +23,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tests.sim.campaign import Campaign, run_seeds, shrink_failing_seed
 from tests.sim.latency_search import search_worst_strategy
-from tests.sim.plan import GUARDED_FROM, build_plan
+from tests.sim.plan import build_plan
+from tests.sim.separated import SEPARATED_FROM
 from tests.sim.shrink import replay_command
 
-CAMPAIGN_FROM = GUARDED_FROM + 1_000
+CAMPAIGN_FROM = SEPARATED_FROM + 1_000
 """The first seed of a campaign. Seeds from here on differ from those of the tests and include every
 kind of fault.
 """

@@ -190,6 +190,23 @@ def test_recovered_keys_control_the_bank(
     assert account["keys"] == [new_key.hex()]
 
 
+def test_recovered_bank_contains_a_thief_before_reinstatement(network, monkeypatch) -> None:
+    monkeypatch.setattr(bank_records, "RECOVERY_DELAY_MS", 0)
+    account = network.open_account("bank-c", LocalSigner.generate()).hex()
+    commands = (
+        f"controls stop-debits {account} --as bank-c",
+        f"account replace-keys --holder {account} --key {LocalSigner.generate().key.hex()} --as bank-c",
+    )
+    with network.blocking_wallet("central-bank") as governor:
+        assert governor.suspend_bank("bank-c")
+        assert {run_json(command, 1)["reason"] for command in commands} == {"BANK_SUSPENDED"}
+        assert governor.propose_root_key_recovery("bank-c", [network.signer("bank-c").key])
+        assert governor.complete_root_key_recovery("bank-c")
+        assert {run_json(command)["outcome"] for command in commands} == {"settled"}
+        assert run_json(f"controls lift {account} --as bank-c", 1)["reason"] == "BANK_SUSPENDED"
+        assert governor.reinstate_bank("bank-c")
+
+
 def test_multisig_governor_changes_an_asset_through_an_approval_file(
     network: RunningNetwork,
 ) -> None:

@@ -118,6 +118,33 @@ def test_payment_above_signing_limit_requires_two_keys(network: RunningNetwork) 
     assert not isinstance(wrong_key.value, SecondSignatureRequired)
 
 
+def test_only_named_keys_pay_alone(network: RunningNetwork) -> None:
+    anna, ben, payee = LocalSigner.generate(), LocalSigner.generate(), network.account("bank-a")
+    account = network.open_account("bank-b", anna, tier=2)
+    network.fund(account, "5.00")
+    options = f"--as bank-b --account {account.hex()} --approvals"
+    with network.blocking_wallet("bank-b", account, anna) as wallet:
+        assert wallet.replace_keys([anna.key, ben.key], 2)
+        with pytest.raises(NotSent, match="each of the named keys"):
+            wallet.plan_limit_signers([LocalSigner.generate().key])
+        run_command_line(f"account set-limit-signers --key {anna.key.hex()} {options} names.json")
+        run_command_line(f"account set-signing-limits USD 1 5 {options} amounts.json")
+        assert "Let only these keys" in run_command_line("approval show names.json").stdout
+        for name in ("names.json", "amounts.json"):
+            approval = approvals.from_bytes(Path(name).read_bytes(), wallet.wallet.digester)
+            approval = approvals.sign(approvals.sign(approval, anna), ben)
+            assert wallet.send(approvals.build_signed_transaction(approval))
+        payment = decode(wallet.pay(payee, "1.00", "USD").receipt.transaction)
+        assert [wallet.signatures_required(payment, key) for key in (None, ben.key)] == [1, 2]
+    with (
+        network.blocking_wallet("bank-b", account, ben) as wallet,
+        pytest.raises(SecondSignatureRequired, match="reserved for other keys"),
+    ):
+        wallet.pay(payee, "1.00", "USD")
+    for command in ("account signing-limits ", "record show limit-signers/"):
+        assert anna.key.hex() in run_command_line(f"{command}{account.hex()} --as bank-b").stdout
+
+
 async def test_refused_payment_is_listed_for_approval(
     network: RunningNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -70,6 +70,7 @@ from tests.sim.plan import (
 )
 from tests.sim.protocol_upgrade import ProtocolUpgrade, StepwiseUpgrade
 from tests.sim.queueing import QueueingWorkload
+from tests.sim.separated import SEPARATED_FROM, SeparatedWorkload
 from tests.sim.settling import SettlingWorkload
 from tests.sim.strict_day import StrictDayWorkload
 from tests.sim.workload import Attempt, Workload
@@ -87,6 +88,7 @@ WORKLOADS = {
     STRICT_FROM: StrictDayWorkload,
     CONSORTIUM_FROM: ConsortiumWorkload,
     GUARDED_FROM: GuardedWorkload,
+    SEPARATED_FROM: SeparatedWorkload,
 }
 """The workloads of protocol level 4 and later, by their first seed in ascending order."""
 

@@ -1,12 +1,13 @@
-"""Tests that the rules of protocol level 8 hold under faults, and that planted bugs show."""
+"""Tests that the rules of levels 8 and 9 hold under faults, and that planted bugs show."""
 
 import pytest
 
-from tallystick.contracts import block_end, validator_keys
+from tallystick.contracts import block_end, restrictions, validator_keys
 from tallystick.contracts.aml.profile import Profile
 from tests.sim.failures import describe_failures
 from tests.sim.plan import GUARDED_FROM, Engine
 from tests.sim.run import run_seed
+from tests.sim.separated import SEPARATED_FROM
 
 COMMON_CASES = {
     "Upgrade to 8 with paused payments",
@@ -45,6 +46,17 @@ def test_level_8_keeps_every_invariant(engine: Engine, numbers: range, cases: se
     assert not cases.difference(*(result.outcomes for result in results))
 
 
+@pytest.mark.parametrize(
+    ("engine", "numbers"),
+    [("pbft", [0]), *(pytest.param(engine, range(12), marks=LONG) for engine in ("pbft", "raft"))],
+)
+def test_level_9_keeps_every_invariant(engine: Engine, numbers: range) -> None:
+    results = [run_seed(SEPARATED_FROM + number, engine=engine) for number in numbers]
+    assert describe_failures(results, engine) == []
+    cases = {case for result in results for case in result.outcomes if case.startswith("Level 9")}
+    assert len(cases) >= min(3, len(numbers))
+
+
 def ignore(*_: object) -> None:
     pass
 
@@ -56,8 +68,13 @@ def ignore(*_: object) -> None:
         ((block_end, "block_returned_funds", ignore), 17, "freed the funds of a paused payment"),
         ((Profile, "count_towards_daily_limit", ignore), 5, "passed the 24-hour limit"),
         ((validator_keys, "follow_moves", lambda *args: args[2]), 3, "defeated the removal"),
+        (
+            (restrictions, "approve_change", lambda *_, **__: None),
+            SEPARATED_FROM - GUARDED_FROM,
+            "one person undid",
+        ),
     ],
-    ids=["unblocked", "uncounted", "escaped"],
+    ids=["unblocked", "uncounted", "escaped", "alone"],
 )
 def test_checker_detects_planted_bug(
     monkeypatch: pytest.MonkeyPatch, planted: tuple[object, str, object], number: int, message: str

@@ -40,6 +40,10 @@ VALID_MS: Final = 600_000
 _BACK_URL_PATTERN: Final = re.compile(
     r"/accounts/[0-9a-f]{40}/controls|/cases/[0-9]{1,15}/blocked|/queue/[0-9a-f]{64}"
 )
+_FIRST_APPROVAL_MESSAGE: Final = (
+    "Your approval is recorded. The restriction stays in force until another reviewer signs the "
+    "same change, within 24 hours."
+)
 _UNKNOWN_OUTCOME_MESSAGE: Final = (
     "The transaction may still take effect. Go back and check before you sign again."
 )
@@ -132,6 +136,15 @@ async def submit_signed_control(page_request: PageRequest) -> web.StreamResponse
     except WalletError as error:
         message = f"{error.message} {_UNKNOWN_OUTCOME_MESSAGE}"
         return _render_failure_page(page_request, "Not confirmed", message, back_url, 202)
+    if isinstance(outcome, Rejected) and outcome.reason is RejectReason.SECOND_APPROVAL_NEEDED:
+        return page_request.render_page(
+            "control_sign.html",
+            status=202,
+            heading="First of two approvals",
+            fault=_FIRST_APPROVAL_MESSAGE,
+            is_waiting=True,
+            back=back_url,
+        )
     if isinstance(outcome, Rejected):
         return _render_failure_page(
             page_request, "Rejected by the ledger", outcome.reason.sentence, back_url, 409

@@ -25,11 +25,13 @@ from tallystick.network.wire.transactions import (
     Restrict,
     Seize,
     Transaction,
+    UnlinkCustomer,
 )
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import LimitSet
 from tests.sim.checkers import require
 from tests.sim.checkers.banks import BankChecker
+from tests.sim.checkers.duties import DutyChecker
 from tests.sim.checkers.guards import GuardChecker
 from tests.sim.checkers.legs import list_movements
 
@@ -63,10 +65,12 @@ class ControlsChecker:
     """How often each kind of transaction had each outcome."""
     statuses: BankChecker = field(init=False)
     guards: GuardChecker = field(init=False)
+    duties: DutyChecker = field(init=False)
 
     def __post_init__(self) -> None:
         self.statuses = BankChecker(self.banks)
         self.guards = GuardChecker(self.banks, self.case_counts)
+        self.duties = DutyChecker(self.guards)
 
     def check_block(self, outcomes: Sequence[tuple[Transaction, Outcome]]) -> None:
         """Check a block's outcomes, including those without a transaction."""
@@ -87,6 +91,8 @@ class ControlsChecker:
             self.case_counts[
                 f"{type(transaction).__name__} {'ends ' * is_later_outcome}{code}"
             ] += 1
+            if LEVELS[self.level].separates_duties:
+                self.duties.check_outcome(transaction, outcome)
             self.guards.check_outcome(transaction, outcome)
             if self.level < 4 and not outcome.final:
                 self.held_earlier.add(outcome.digest)
@@ -196,6 +202,8 @@ class ControlsChecker:
                 self.case_counts[f"Upgrade to {transaction.level} with paused payments"] += 1
         elif isinstance(transaction, LinkCustomer):
             self.customers |= dict.fromkeys(transaction.holders, bank + transaction.customer)
+        elif isinstance(transaction, UnlinkCustomer):
+            del self.customers[transaction.holder]
         elif isinstance(transaction, Restrict):
             target = (
                 self.customers[transaction.holder]

@@ -2,12 +2,16 @@
 
 Each run sets up a bank with every control on, and lets one party send random transactions of every
 relevant type. The party also signs for each account whose keys it has come to hold. A run lasts
-less than the notice period, and stays within one 24-hour window.
+less than the notice period, and stays within one 24-hour window. `StaffRun` also records what
+the party moved, freed and locked, which must be what the manual says.
 """
 
+from functools import cache
+from pathlib import Path
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.network.proofs.governance_records import GOVERNOR
@@ -19,12 +23,13 @@ from tallystick.network.wire.transactions.instructions import ResolveAction
 from tests.ledger_actions import limit_row
 from tests.vectors.levels.bound_grants import NO_DEBITS, GrantScenario
 from tests.vectors.levels.controls import HELD
-from tests.vectors.levels.guarded_payments import BLOCK, REVIEW, SCREENING, with_one_key
+from tests.vectors.levels.guarded_payments import BLOCK, REVIEW, SCREENING
 from tests.vectors.levels.history_builder import public_keys
 from tests.vectors.levels.instructions import AUTHORIZED, MAY_HOLD, RELEASE
+from tests.vectors.levels.scenario import DAY_MS
 
 BANK, DAILY_LIMIT, SIGNING_LIMIT, STEPS = 90, 1_000, 50, 60
-PARTIES = "root", "reviewer", "attester", "customer", "gateway", "payee", "other bank"
+PARTIES = "root", "reviewer", "attester", "customer", "gateway", "approver", "payee", "other bank"
 ROOT_SEEDS = range(12)
 
 
@@ -44,10 +49,11 @@ class Run(GrantScenario):
             "attester": self.attester,
             "customer": self.customer,
             "gateway": self.joint,
+            "approver": self.joint,
             "payee": self.carol,
             "other bank": self.birch,
         }[party]
-        self.own_keys.add(self.get_keys(holder)[0])
+        self.own_keys.add(self.get_keys(holder)[party == "approver"])
         self.accounts = [
             self.root,
             self.first,
@@ -110,12 +116,12 @@ class Run(GrantScenario):
     def send(self, *transactions):
         """Run transactions with only the party's signatures, and check what they achieved."""
         signed = [
-            tx
-            if all(witness.key in self.own_keys for witness in tx.witnesses)
-            else with_one_key(tx)
+            replace(
+                tx, witnesses=tuple(entry for entry in tx.witnesses if entry.key in self.own_keys)
+            )
             for tx in transactions
         ]
-        self.run(*(tx for tx in signed if tx.witnesses[0].key in self.own_keys))
+        self.run(*(tx for tx in signed if tx.witnesses))
         for transaction, outcome in self.outcomes:
             if outcome.status == Status.SETTLED:
                 self.check_settled(transaction, outcome)
@@ -255,8 +261,9 @@ def play(level, party, seed):
         run.step()
 
 
+@pytest.mark.long(after=1)
 @pytest.mark.parametrize("party", PARTIES)
-def test_one_party_never_achieves_what_needs_two(party):
+def test_level_8_keeps_its_own_guarantees(party):
     for seed in ROOT_SEEDS if party == "root" else range(4):
         play(8, party, seed)
 
@@ -275,3 +282,177 @@ def test_same_runs_find_the_faults_of_level_7():
         "took back its own authorization",
         "took over the joint account",
     }
+
+
+HIT = b"h" * 32
+PAYS = "Pay from the settlement account, within its signing limits"
+RESERVES = "Reserve that much in an authorization"
+RESUMES = "Resume a paused payment"
+LIFTS_OWN = "Lift its own restriction"
+PAUSES = "Pause a pending payment"
+BLOCKS = "Block one received or funded payment on the settlement account"
+STOPS_BANK = "Restrict the settlement account"
+STOPS_CUSTOMER = "Restrict a customer's account"
+REKEYS = "Replace the keys of an account without signing limits"
+
+
+class StaffRun(Run):
+    """Adds a frozen customer, a sanctions block, a credit and an unfunded queued payment."""
+
+    def __init__(self, level, party, seed):
+        super().__init__(level, party, seed)
+        self.powers = set()
+        (self.frozen,) = self.open(self.root, first_key=68)
+        self.expect(self.restrict(self.authority, self.joint, BLOCK, order=2, amount_minor=4_700))
+        self.credit = self.transfer(self.bob, self.joint, 30)
+        self.unfunded = self.queue(self.joint, self.bob, 400)
+        self.expect(
+            self.link(self.root, 1, self.frozen),
+            self.restrict(self.authority, self.frozen, NO_DEBITS, order=3, whole_customer=True),
+            self.restrict(self.second, self.suspect, BLOCK, reference=HIT, amount_minor=9),
+            self.credit,
+            (self.unfunded, "INSUFFICIENT_FUNDS"),
+        )
+        if level > 8:
+            self.expect(
+                self.sign(kinds.SetLimitSigners, self.joint, keys=self.get_keys(self.joint)[:1])
+            )
+        self.can_unlink = level > 8
+
+    def check_settled(self, transaction, outcome):
+        super().check_settled(transaction, outcome)
+        if getattr(transaction, "holder", None) in (self.carol, self.birch):
+            return  # another bank manages its own accounts
+        match transaction:
+            case kinds.Restrict(add=0):
+                is_own = self.party == "attester" or transaction.reference not in (HIT, bytes(32))
+                self.powers.add(LIFTS_OWN if is_own else "lifted a block")
+            case kinds.Restrict(holder=self.joint) if transaction.reference == self.digest(
+                self.credit
+            ):
+                self.powers.add(BLOCKS if transaction.amount_minor <= 30 else STOPS_BANK)
+            case kinds.Restrict(holder=self.joint):
+                self.powers.add(STOPS_BANK)
+            case kinds.Restrict():
+                self.powers.add(STOPS_CUSTOMER)
+            case kinds.Attest(subject=kinds.Subject.PAUSE):
+                self.powers.add(RESUMES if transaction.value == PauseAction.RESUME else PAUSES)
+            case kinds.ReplaceKeys() if transaction.holder != transaction.account:
+                self.powers.add(REKEYS)
+            case kinds.UnlinkCustomer() | kinds.SetLimitSigners() | kinds.SetSigningLimits():
+                self.powers.add(type(transaction).__name__)
+
+    def check_state(self):
+        super().check_state()
+        customers = {name: self.read_controls(name).customer for name in self.accounts}
+        facts = {
+            PAYS: self.paid[self.joint],
+            RESERVES: self.reserved(self.joint),
+            "lifted a block": self.blocks(self.suspect).get(HIT, 0) < 9,
+            "put an account under an order": bytes([1]) * 32 in customers.values(),
+            "merged two colleagues": customers[self.second] == customers[self.attester] != b"",
+        }
+        self.powers |= {power for power, is_achieved in facts.items() if is_achieved}
+
+    def move_spend_little(self, *_):
+        self.send(
+            self.transfer(self.joint, self.carol, 5), self.authorize(self.joint, self.carol, 5)
+        )
+
+    def move_lift(self, sender, *_):
+        change = self.rng.choice(({"lift": BLOCK}, {"add": BLOCK, "amount_minor": 8}))
+        self.send(self.restrict(sender, self.suspect, BLOCK, reference=HIT, amount_minor=9))
+        self.send(
+            *(
+                self.restrict(own, self.suspect, reference=HIT, **change)
+                for own in self.list_own_accounts()
+            )
+        )
+
+    def move_link(self, *_):
+        link = self.rng.choice(
+            (
+                (1, self.joint),
+                (1, self.customer),
+                (2, self.second, self.attester),
+                (3, self.suspect),
+            )
+        )
+        self.send(*(self.link(sender, *link) for sender in self.list_own_accounts()))
+        if self.can_unlink:
+            self.send(*(self.unlink(sender, link[1]) for sender in self.list_own_accounts()))
+
+    def move_block_settlement_account(self, sender, *_):
+        self.send(
+            self.pause(sender, self.unfunded, PauseAction.END),
+            self.block(sender, self.joint, self.unfunded, 200),
+            self.block(sender, self.joint, self.credit, self.rng.choice((30, 30, 31))),
+        )
+        if self.rng.random() < 0.3:
+            self.send(self.unblock(sender, self.joint, self.credit))
+
+    def check_locks_end(self):
+        """Reservations and pauses end within 30 days. Restrictions last until two people act."""
+        holders = self.joint, self.customer, self.suspect
+
+        def list_locks():
+            return {
+                (holder, entry.reference)
+                for holder in holders
+                for entry in self.read_controls(holder).restrictions
+                if not entry.by_authority
+            }
+
+        locks = list_locks()
+        self.skip_to(self.now_ms + 30 * DAY_MS)
+        self.sweep()
+        assert not any(map(self.reserved, holders))
+        assert locks <= list_locks()
+        for holder, reference in sorted(list_locks()):
+            self.run(
+                *(
+                    self.restrict(sender, holder, lift=31, reference=reference)
+                    for sender in (self.root, self.second)
+                )
+            )
+        assert not list_locks()
+        self.expect(*(self.transfer(holder, self.carol, 1) for holder in holders))
+
+
+@cache
+def find_powers(level, party):
+    powers = set()
+    for seed in range(8 if party == "root" else 3):
+        run = StaffRun(level, party, seed)
+        for _ in range(STEPS):
+            run.step()
+        powers |= run.powers
+        if level > 8 and party != "root":  # a root key can dismiss those who would undo its locks
+            run.check_locks_end()
+    return powers
+
+
+def read_documented_powers(party):
+    manual = (Path(__file__).parents[3] / "docs/operations/run-a-bank.md").read_text()
+    table = manual.partition("| On the ledger, alone |")[2].partition("\n\n")[0]
+    rows = [line.split("|")[1:] for line in table.splitlines()[2:]]
+    return {power.strip() for power, parties, *_ in rows if party in parties.lower()}
+
+
+@pytest.mark.parametrize("party", PARTIES)
+def test_one_party_achieves_exactly_what_the_manual_says(party):
+    assert find_powers(9, party) == read_documented_powers(party)
+
+
+def test_same_runs_find_the_faults_of_level_8():
+    faults = {
+        "approver": {PAYS, RESERVES},
+        "reviewer": {
+            LIFTS_OWN,
+            "lifted a block",
+            "put an account under an order",
+            "merged two colleagues",
+        },
+        "attester": {STOPS_BANK},
+    }
+    assert {party: find_powers(8, party) - find_powers(9, party) for party in faults} == faults

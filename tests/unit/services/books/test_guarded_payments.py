@@ -12,12 +12,15 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.compliance.cases.freezes import find_role_holder
-from tallystick.services.books.compliance.restrictions import list_active_restrictions
+from tallystick.services.books.compliance.restrictions import (
+    find_customer,
+    list_active_restrictions,
+)
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.account_lookup import get_limit_usage
 from tallystick.services.books.queries.versions import ControlQuery
 from tests.books.ledgers import FakeLedger, load_books
-from tests.vectors.levels import bound_grants, guarded_payments
+from tests.vectors.levels import bound_grants, guarded_payments, separate_duties
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.guarded_payments import SCREENING, GuardedScenario
 from tests.vectors.levels.history_builder import ALDER, HistoryBuilder, genesis, vote_key
@@ -91,6 +94,26 @@ async def test_restrictions_and_roles_match_the_ledger(database, shard):
     for role in ("account-opener", "attester", "issuer"):
         holder = ROLE.decode(state.record(bank_role_key(93, role))).holder
         assert (await books.run_query(find_role_holder, 93, role) or NO_ACCOUNT) == holder
+
+
+def upgrade(builder):
+    builder.block(builder.sign_upgrade(1))
+
+
+async def test_links_and_blocks_match_the_ledger_at_level_9(database):
+    state, ledger = play(upgrade, *separate_duties.SCENARIOS[3:7])
+    books = await load_books(database, ledger)
+    for account_id, account in state.accounts.items():
+        controls = decode_state(state.record(controls_key(account_id, account.seed)) or b"\x91\x01")
+        viewer = Viewer("bank", participant=account.participant)
+        customer = await books.run_query(find_customer, viewer, account_id)
+        assert (customer.pseudonym if customer else b"") == controls.customer
+        page = await books.run_query(
+            list_active_restrictions, viewer, ControlQuery(account=account_id)
+        )
+        assert sum(line.amount_minor for line in page.lines) == sum(
+            entry.amount_minor for entry in controls.restrictions
+        )
 
 
 def hold_within_and_over_limits(builder):

@@ -10,9 +10,14 @@ from msgspec import msgpack
 from sqlalchemy import update
 
 from tallystick.common.errors import OperationalError
+from tallystick.network.proofs.governance_records import (
+    APPOINTMENT,
+    appointment_key,
+    setting_digest,
+)
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
-from tallystick.network.wire.transactions import Attest, LinkCustomer, Subject
+from tallystick.network.wire.transactions import Appoint, Attest, LinkCustomer, Subject, TwoAbove
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import (
     POSSIBLE_MATCH,
@@ -257,6 +262,33 @@ def test_confirmed_hold_is_blocked_once_and_attester_cannot_lift_it(level_8_bank
         ledger.make_transfer(payer, scenario.carol, 493_00),
     )
     scenario.seal("released", scenario.make_restriction(bank.reviewer, payer, 0, **lift))
+
+
+def test_two_reviewers_lift_a_restriction_on_the_pages(tmp_path):
+    with open_hit_bank(tmp_path, level=9) as bank:
+        scenario, payer = bank.scenario, bank.customer()
+        current = APPOINTMENT.decode(bank.fake_ledger.ledger.state.record(appointment_key(ALDER)))
+        fields = {
+            "deciders": current.deciders,
+            "two_above": (TwoAbove("USD", 0),),
+            "replaces": setting_digest(current),
+        }
+        scenario.seal(
+            "dual frozen",
+            scenario.make_transaction(Appoint, bank.root, **fields),
+            scenario.make_restriction(bank.root, payer, RestrictionFlag.NO_DEBITS),
+        )
+        officer, path = bank.officer(), f"/accounts/{payer.account.hex()}/controls"
+        first, second = (
+            bank.sign(
+                officer,
+                officer.send(path, lift=f"account:{'00' * 32}", signer=signer.account.hex()),
+                signer,
+            )
+            for signer in (bank.reviewer, bank.root)
+        )
+        assert "Your approval is recorded" in first.text
+        assert (first.status, second.status) == (202, 303)
 
 
 def test_queued_gateway_payment_is_screened_again_and_cancelled(bank):

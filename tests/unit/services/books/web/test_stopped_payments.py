@@ -136,6 +136,18 @@ def test_unfunded_possible_match_is_blocked_once_it_is_confirmed_and_funded(gate
     assert gateway.close_case(name).status == 303
 
 
+def test_unfunded_match_is_left_to_a_reviewer_at_level_9(tmp_path):
+    with open_receiving_bank(tmp_path, level=9) as gateway:
+        name = "Odalric Vemmerstad"
+        raw = submit_hit(gateway, name, 20_00)
+        gateway.bank.decide(name, "confirm_hit")
+        gateway.work()
+        assert "A reviewer can block it" in gateway.close_case(name).text
+        fund(gateway, 20_00)
+        gateway.work()
+        assert gateway.read_blocked_minor(raw) == 0
+
+
 @pytest.mark.parametrize(
     ("name", "is_queued"), [("Brisca Nolvaren", False), ("Edvane Kurtoglin", True)]
 )
