@@ -77,7 +77,7 @@ def test_linking_customer_limits_number_of_merged_counters(holders, reason):
     "shape", ["24 payee rules", pytest.param("24 payer rules", marks=pytest.mark.long)]
 )
 def test_transaction_size_is_bounded_by_its_cost(shape):
-    crafted = CraftedLedger(7, AccountProfile(40, rows=SHAPES[shape].rows), SMALL)
+    crafted = CraftedLedger(NEWEST, AccountProfile(40, rows=SHAPES[shape].rows), SMALL)
     add_backlog(crafted)
     prepared = crafted.snapshot()
     for kind, builders in BUILDERS.items():

@@ -259,5 +259,5 @@ def test_body_id_is_leaf_hash_of_transaction_including_signatures() -> None:
 
 
 def test_transaction_type_numbers_are_stable() -> None:
-    assert [kind_number(example) for example in EVERY_KIND] == [*range(1, 13), *range(14, 29)]
+    assert [kind_number(example) for example in EVERY_KIND] == [*range(1, 13), *range(14, 31)]
     assert {type(example) for example in EVERY_KIND} == set(KINDS)
