@@ -21,13 +21,16 @@ from tallystick.contracts.roles import is_bank_own_account
 from tallystick.contracts.state import WorkingSet
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.proofs.payment_events import own_legs
+from tallystick.network.wire.bounds import APPROVAL_SEEDS_MAX
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Amount, AssetCode, Bytes16, Restrict, Transaction
 
 BLOCKABLE: Final = b"blockable/"
-"""+ an account and a bucket number (u16) → a `BlockableRecord`."""
+"""+ an account and a bucket number (u16) → a `BlockableRecord`.
++ an account and its seed → its `BlockableSeeds`.
+"""
 
 BUCKETS: Final = 1_024
 BUCKET_ENTRIES_MAX: Final = 16
@@ -59,6 +62,35 @@ class BlockableRecord(Struct, array_like=True, frozen=True, forbid_unknown_field
 
 
 BLOCKABLE_RECORD: Final = Codec(BlockableRecord, bytes_max=1_024)
+
+
+class BlockableSeeds(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
+    """The latest former seeds of a bank's own account, newest first, from level 9."""
+
+    format: Literal[1]
+    seeds: Annotated[tuple[Bytes16, ...], Meta(max_length=APPROVAL_SEEDS_MAX)]
+
+
+BLOCKABLE_SEEDS_RECORD: Final = Codec(BlockableSeeds, bytes_max=256)
+
+
+def keep_blockable_payments(
+    working_set: WorkingSet, account_id: bytes, old_seed: bytes, new_seed: bytes
+) -> None:
+    """Remember a seed that is being replaced, because earlier payments are listed under it."""
+    if working_set.level.keeps_blockable and is_bank_own_account(working_set, account_id):
+        seeds = old_seed, *_read_former_seeds(working_set, account_id, old_seed)
+        working_set.delete(BLOCKABLE + account_id + old_seed)
+        record = BLOCKABLE_SEEDS_RECORD.encode(BlockableSeeds(1, seeds[:APPROVAL_SEEDS_MAX]))
+        working_set.written_records[BLOCKABLE + account_id + new_seed] = record
+        working_set.meter.work += WORK_BLOCKABLE
+
+
+def _read_former_seeds(
+    working_set: WorkingSet, account_id: bytes, seed: bytes
+) -> tuple[bytes, ...]:
+    stored = working_set.level.keeps_blockable and working_set.record(BLOCKABLE + account_id + seed)
+    return BLOCKABLE_SEEDS_RECORD.decode_trusted(stored).seeds if stored else ()
 
 
 def build_attempts(payment: Transaction, digest: bytes) -> dict[str, Attempt]:
@@ -98,7 +130,7 @@ def allow_attester_block(
         role = working_set.controls.bank_roles[account.participant, SETTLEMENT_ACCOUNT]
         if role is None or role.holder != account_id:
             return
-    key, tag, entries = _read_bucket(working_set, account_id, digest)
+    key, tag, entries = _read_bucket(working_set, account_id, account.seed, digest)
     _write_bucket(working_set, key, (*entries, BlockablePayment(tag, asset, amount_minor)))
 
 
@@ -125,8 +157,15 @@ def use_attester_block(working_set: WorkingSet, block: Restrict) -> RejectReason
 
     The block must fit into the free balance, or it would stop money that has not arrived yet.
     """
-    key, tag, entries = _read_bucket(working_set, block.holder, block.reference)
-    permission = next((entry for entry in entries if entry[:2] == (tag, block.asset)), None)
+    holder = require_present(working_set.accounts[block.holder], "a blocked account is missing")
+    former_seeds = _read_former_seeds(working_set, block.holder, holder.seed)
+    working_set.meter.work += WORK_BLOCKABLE * len(former_seeds)
+    for seed in (holder.seed, *former_seeds):
+        key, tag, entries = _read_bucket(working_set, block.holder, seed, block.reference)
+        if permission := next(
+            (entry for entry in entries if entry[:2] == (tag, block.asset)), None
+        ):
+            break
     if permission is None or block.amount_minor > permission.amount_minor:
         return RejectReason.NOT_PERMITTED
     if block.amount_minor > _compute_free_minor(working_set, block.holder, block.asset):
@@ -136,11 +175,10 @@ def use_attester_block(working_set: WorkingSet, block: Restrict) -> RejectReason
 
 
 def _read_bucket(
-    working_set: WorkingSet, account_id: bytes, digest: bytes
+    working_set: WorkingSet, account_id: bytes, seed: bytes, digest: bytes
 ) -> tuple[bytes, bytes, tuple[BlockablePayment, ...]]:
     """Return the key of a payment's bucket, the payment's tag, and the bucket's entries."""
-    account = require_present(working_set.accounts[account_id], "a blocked account is missing")
-    hashed = _ENTRY.hash(account.seed + digest)
+    hashed = _ENTRY.hash(seed + digest)
     bucket = int.from_bytes(hashed[-2:], "big") % BUCKETS
     key = BLOCKABLE + account_id + bucket.to_bytes(2, "big")
     stored = working_set.record(key)

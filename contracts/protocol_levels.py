@@ -128,6 +128,8 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether a hit on an unfunded payment blocks nothing on a bank's own account."""
     restricts_after_recovery: bool = False
     """Whether a suspended bank with recovered root keys can restrict and rekey its accounts."""
+    keeps_blockable: bool = False
+    """Whether the attester can still block a credit after the account's seed is replaced."""
 
 
 _FIRST_KINDS: Final = (
@@ -296,16 +298,18 @@ _LEVEL_9: Final = replace(
     kinds=(*_LEVEL_8.kinds, (29, "set_limit_signers"), (30, "unlink_customer")),
     records=(
         *_LEVEL_8.records,
+        ("blockable-seeds", 1),
         ("late-link", 1),
         ("limit-signers", 1),
         ("open-approvals", 1),
         ("recovered", 1),
     ),
-    golden="de40bee0226a1e9dfd99372347848121ce4d58fabc4cb915ff4bfa8de4d7f5e9",
+    golden="446b0d5ed78e88a8bb359111ff869f41b52e4f2ff20de0660bd66ac85f10fc56",
     names_signers=True,
     separates_duties=True,
     blocks_only_funded=True,
     restricts_after_recovery=True,
+    keeps_blockable=True,
 )
 
 LEVELS: Final = {

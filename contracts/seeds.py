@@ -11,6 +11,7 @@ from typing import Final
 
 from tallystick.contracts import outcomes
 from tallystick.contracts.authorization import may_replace_keys
+from tallystick.contracts.blocked_amounts import keep_blockable_payments
 from tallystick.contracts.outcomes import Decision
 from tallystick.contracts.state import Account, WorkingSet, decode_record
 from tallystick.network.proofs.pending_records import (
@@ -43,6 +44,7 @@ def replace_seed(working_set: WorkingSet, transaction: ReplaceSeed, sender: Acco
     new_seed = _NEXT_SEED.hash(holder.seed + transaction.seed)[: len(transaction.seed)]
     working_set.controls.move_controls_to_new_seed(account_id, new_seed)
     _move_approval_seeds(working_set, account_id, holder, new_seed)
+    keep_blockable_payments(working_set, account_id, holder.seed, new_seed)
     holder.seed = new_seed
     working_set.changed_accounts[account_id] = holder
     return outcomes.SETTLED

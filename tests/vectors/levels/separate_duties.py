@@ -231,6 +231,16 @@ def block_only_funded_payments(builder: HistoryBuilder | int) -> None:
     )
 
 
+def block_credit_after_new_seed(builder: HistoryBuilder | int) -> None:
+    """A credit can be blocked exactly once, although the account's seed has been replaced."""
+    s = GrantScenario(builder)
+    s.expect(s.set_limits(s.alder, SCREENING, holder=s.alice))
+    s.expect(credit := s.transfer(s.bob, s.alice, 5))
+    s.expect(s.replace_seed(s.alice), s.replace_seed(s.alice))
+    s.expect(s.block(s.attester, s.alice, credit, 5), s.unblock(s.attester, s.alice, credit))
+    s.expect((s.block(s.attester, s.alice, credit, 5), "NOT_PERMITTED"))
+
+
 def contain_thief_after_recovery(builder: HistoryBuilder | int) -> None:
     """Recovered keys freeze and rekey the bank's accounts during that suspension, and free none."""
     s = DutyScenario(builder, 76)
@@ -265,5 +275,6 @@ SCENARIOS = (
     unlink_under_order,
     unlink_within_limits,
     block_only_funded_payments,
+    block_credit_after_new_seed,
     contain_thief_after_recovery,
 )
