@@ -66,6 +66,7 @@ _SKIPPED: Final = (
     "*.sqlite",
     "*.sqlite[-.]*",
     "*.log",
+    "*.witness",
     "*.pid",
     ".*",
     "*.instance-*",

@@ -16,6 +16,7 @@ from sqlalchemy import select
 from tallystick.network.wire.bounds import TIME_MS_MAX
 from tallystick.network.wire.transactions import ReplaceSeed, Transfer
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.books.compliance.restores.reopening import reopen_decisions
 from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.payments.approvals import actions, queries
 from tallystick.wallet.core.account_limits import AssetLimit, Bound, RuleUsage
@@ -153,6 +154,13 @@ def test_declined_approval_shows_reason_and_accepts_no_signature(bank: Approving
     assert (page.status, "ben declined it: Wrong <i>payee</i>" in page.text) == (400, True)
     assert (bank.state(id_), bank.nodes.received) == ("declined", [])
     assert ("ben", "decision", f"approval {id_} declined") in read_log(bank)
+
+
+def test_open_approval_warns_of_a_lost_decline_after_a_restore(bank: ApprovingBank) -> None:
+    id_, pages = prepare(bank).document["id"], bank.pages
+    pages.run(pages.database.write(reopen_decisions, pages.vault, pages.clock.ms))
+    assert "a decline may have been lost" in bank.sign_in(BEN).open(f"/approvals/{id_}").text
+    assert [approve(bank, id_, person).status for person in (ANNA, BEN)] == [403, 200]
 
 
 def test_declined_transaction_can_be_prepared_again_without_old_signatures(

@@ -1,8 +1,13 @@
 """Decisions that a database may have lost stop counting, however it went back in time."""
 
+from types import SimpleNamespace
+
 import pytest
 from sqlalchemy import delete, insert, select, text
 
+from tallystick.cli.compliance.checks import _BankChecks
+from tallystick.network.iso20022.values import Original, PaymentIds
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.compliance.restores.reopening import reopen_decisions
 from tallystick.services.books.compliance.restores.tables import IDENTITY
@@ -16,10 +21,16 @@ from tallystick.services.books.compliance.screening.hits import (
 from tallystick.services.books.compliance.screening.lists import read_current_digest
 from tallystick.services.books.database.store.tables import STORE_METADATA
 from tallystick.services.db.connections import open_database
+from tallystick.services.iso.identity import Identity
+from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
+from tallystick.services.iso.store.store_ownership import acquire
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.tables import STORE
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
+from tests.unit.network.iso20022.samples import UETR
 
 NAME = "Ravenko Stellmire"
 
@@ -143,10 +154,31 @@ def test_no_import_counts_until_officers_have_dealt_with_a_lost_freeze(gateway):
     start_witness(gateway)
     gateway.bank.publish("ANOTHER, Person")
     assert not has_current_lists(gateway)
+    checks = _BankChecks(None, "", ALDER, "alder", books := gateway.harness.books)
+    findings = gateway.run(books.run_query(lambda snapshot: list(checks.check_waiting(snapshot))))
+    assert [finding.subject for finding in findings] == ["freezes"]
     gateway.bank.decide("Customer frozen at 1970-01-01 00:00:00 UTC", "clear_hit")
     gateway.bank.import_name("THIRD, Person")
     start_witness(gateway)
     assert has_current_lists(gateway)
+
+
+def test_rejection_of_a_lost_message_is_withheld_after_a_restore(gateway):
+    async def find_earlier_transactions(ids):
+        return {id_: declined for id_ in ids if id_ == derive_payment_id("pacs.008", UETR)}
+
+    declined = EarlierTransaction(Verdict("RJCT", "MS03", ""))
+    ledger = SimpleNamespace(
+        find_earlier_transactions=find_earlier_transactions, transaction_claims=None
+    )
+    finder = PaymentFinder(gateway.database, gateway.vault, None, ledger, ledger)
+    original = Original(None, None, PaymentIds(None, None, None, UETR), None, None)
+    identity, write = Identity(bank=ALDER, account=gateway.account.account), gateway.database.write
+    gateway.run(write(acquire, identity, (), b"holder", 1, ()))
+    assert gateway.run(finder.find(original)).verdict.status == "RJCT"
+    gateway.run(write(reopen_decisions, gateway.vault, 1))
+    payment = gateway.run(finder.find(original))
+    assert (payment.verdict.status, payment.recall_status) == ("PDNG", "PDCR")
 
 
 def test_postgresql_is_checked_before_a_new_connection_is_used(tmp_path, server):
