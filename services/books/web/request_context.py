@@ -100,7 +100,8 @@ class PageRequest:
         the fields that a signing page's Back button returns to their form.
         """
         defaults: dict[str, Any] = {"account_names": {}, "own_account": None, "entered": None}
-        return self.request.setdefault(_TEMPLATE_VALUES, defaults)
+        self.request.setdefault(_TEMPLATE_VALUES, defaults)
+        return self.request[_TEMPLATE_VALUES]
 
     @property
     def own_account(self) -> bytes | None:

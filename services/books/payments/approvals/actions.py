@@ -167,11 +167,12 @@ class ApprovalActions:
         """
         if (failure := await self.find_limit_refusal([transaction])) is None:
             return
-        account, ids = transaction.account, [transaction.id]
+        account: bytes = transaction.account
+        ids: list[bytes] = [transaction.id]
         listed = await self.books.database.read(load_approvals_by_id, self.books.keys, account, ids)
         if not (
             any(approval.is_live(self.now_ms) for approval in listed)
-            or await self.books.run_query(find_id_uses, account, ids)
+            or await self.books.run_query(lambda snapshot: find_id_uses(snapshot, account, ids))
             or await self.find_used_id(account, ids)
         ):
             raise failure[1]
