@@ -36,7 +36,6 @@ Control: TypeAlias = Restrict | Attest | Seize | ManageQueue | Resolve
 Fact: TypeAlias = tuple[str, str | bytes]
 """A label, with a text or with an account that is shown by its loaded name."""
 
-VALID_MS: Final = 600_000
 _BACK_URL_PATTERN: Final = re.compile(
     r"/accounts/[0-9a-f]{40}/controls|/cases/[0-9]{1,15}/blocked|/queue/[0-9a-f]{64}"
 )
