@@ -165,6 +165,7 @@ async def open_gateway(config: IsoConfig, source: Path) -> AsyncIterator[Running
         bank = await bind_store(config, books, wallet)
         await database.write_durably(record_or_check_shard, genesis, settings.banks)
         await books.run_query_on_any_schema(lambda snapshot: check_bank_on_shard(snapshot, bank))
+        await database.write_durably(store_limits, vault, config.limits)
         await take_over_output(database, config.folder, unix_ms())
         stored_messages = StoredMessages(vault, bank, wallet.account, config.bic)
         reporter = Reporter(books, bank, writer, zone, stored_messages)
@@ -183,7 +184,6 @@ async def _assemble_gateway(
     books, bank, writer = reporter.books, reporter.bank, reporter.by
     database = books.database
     outbox = Outbox(database, unix_ms, config.folder if config.deliver_to == "folder" else None)
-    await database.write_durably(store_limits, vault, config.limits)
     screening = await start_screening(database, vault, bank, config.hold_back_hits)
     await (witness := RestoreWitness(database, vault, config.folder / ".witness")).start()
     interbank = None
@@ -193,8 +193,7 @@ async def _assemble_gateway(
         interbank = await stack.enter_async_context(
             open_interbank(files, settings, books, vault, writer, directory, outbox, screening.gate)
         )
-    registry = CollectorRegistry()
-    ProcessMetrics(registry)
+    ProcessMetrics(registry := CollectorRegistry())
     metrics = GatewayMetrics(registry, database, unix_ms)
     pain_002 = config.order_status == "pain.002"
     responses = GatewayResponses(database, vault, writer, outbox, metrics, unix_ms, pain_002)

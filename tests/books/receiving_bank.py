@@ -22,6 +22,7 @@ from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
+from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.screening.delivery_gate import InboundMessage
@@ -199,6 +200,14 @@ class ReceivingBank:
             value=Assessment(screening_hit=True).value | POSSIBLE_MATCH,
             basis=ZERO,
         )
+
+
+def route_hubs_return(gateway, incoming):
+    """Return where the gateway would pay a pacs.004 of the payment hub, or its status."""
+    text = sample_document("pacs.004.001.09").replace(UETR, incoming.uetr)
+    router = DirectoryRouter(gateway.harness.books, gateway.vault, ALDER, lambda: 0)
+    (route,) = gateway.run(router.resolve_routes([parse_single_message(text)]))
+    return getattr(route, "payee", None) or route.status
 
 
 def _new_iban() -> str:

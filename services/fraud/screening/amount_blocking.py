@@ -186,7 +186,7 @@ def _plan_block(enforcement: Enforcement) -> _Step:
 def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     state = enforcement.payment.state
     if state in ("released", "returned"):
-        return _Step()
+        return _Step(state)  # an undelivered message is screened again after each decision
     # While the amount is blocked, a return can only be that of another payment with this UETR.
     outcome = None if state == "held" and enforcement.blocked_minor else enforcement.outcome
     if outcome == "settled":

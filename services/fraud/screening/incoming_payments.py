@@ -228,11 +228,14 @@ def _find_account_hit_ids(
 
 def _confirm_release(connection: Connection, payment: StoppedPayment, may_deliver: bool) -> bool:
     """Return whether an undelivered payment is released. Hold it again if a hit that had been
-    cleared no longer is.
+    cleared is now confirmed. An open hit only delays it, because it may have been delivered before
+    a restore, and a held payment can be returned.
     """
     if payment.state != "released":
         return False
-    if may_deliver and set(load_payment_hit_states(connection, payment).values()) <= {"cleared"}:
+    if "open" in (states := load_payment_hit_states(connection, payment).values()):
+        return False
+    if may_deliver and "confirmed" not in states:
         return True
     update_payment(connection, payment, state="held", due_ms=0)
     return False

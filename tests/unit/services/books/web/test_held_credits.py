@@ -27,7 +27,6 @@ from tallystick.services.fraud.payment_record import ObservedPayment, PaymentRes
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
 from tallystick.services.iso.delivery import atomic_folder
 from tallystick.services.iso.delivery.inbound_delivery import RETRY_LOG_MS, to_outbox_entry
-from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.reports import notifications
 from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.store import interbank_store
@@ -35,8 +34,7 @@ from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
-from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
+from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank, route_hubs_return
 from tests.unit.services.iso.statements import open_notifier
 
 CREDITOR_IBAN = "FR1420041010050500013M02606"
@@ -57,14 +55,6 @@ def hold_back(gateway, name, payee=None):
     incoming = gateway.receive(name, payee)
     assert not gateway.is_delivered(incoming)
     return incoming
-
-
-def route_hubs_return(gateway, incoming):
-    """Return where the gateway would pay a pacs.004 of the payment hub, or its status."""
-    text = sample_document("pacs.004.001.09").replace(UETR, incoming.uetr)
-    router = DirectoryRouter(gateway.harness.books, gateway.vault, ALDER, lambda: 0)
-    (route,) = gateway.run(router.resolve_routes([parse_single_message(text)]))
-    return getattr(route, "payee", None) or route.status
 
 
 def seize(gateway, holder, raw):

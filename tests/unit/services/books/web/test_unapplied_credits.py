@@ -15,8 +15,12 @@ from tallystick.services.iso.payment.returns import may_omit_message
 from tallystick.services.iso.store import interbank_store
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
-from tests.books.receiving_bank import AMOUNT_MINOR, Incoming, open_receiving_bank
-from tests.unit.services.books.web.test_held_credits import route_hubs_return
+from tests.books.receiving_bank import (
+    AMOUNT_MINOR,
+    Incoming,
+    open_receiving_bank,
+    route_hubs_return,
+)
 from tests.unit.services.iso.statements import open_notifier
 
 
