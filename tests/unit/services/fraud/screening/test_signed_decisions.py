@@ -18,7 +18,16 @@ from tallystick.services.books.compliance.cases.actions import CaseAction, CaseC
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.cases.queries import load_case_file
 from tallystick.services.books.compliance.screening import hits, lists, signed_log
-from tallystick.services.books.compliance.screening.policy import Appointment, Entry, Settings
+from tallystick.services.books.compliance.screening.policy import (
+    Acceptance,
+    Appointment,
+    Delisting,
+    Entry,
+    Policy,
+    Release,
+    Settings,
+    Start,
+)
 from tallystick.services.books.compliance.screening.tables import HITS, LISTS, LOG
 from tallystick.services.books.database.visibility import Viewer, require_officer
 from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
@@ -291,3 +300,19 @@ async def test_restore_voids_earlier_signatures(desk, is_store_lost):
         await desk.decide(signature)
     await desk.execute(update(HITS).values(state="cleared", decided_ms=1))
     assert await desk.is_hit() is None
+
+
+def test_statements_never_change_because_stored_signatures_cover_them():
+    policy = Policy()
+    policy.append(msgspec.msgpack.encode(Entry(Start({}, Settings(True), {}, {}, b""))))
+    removals = Delisting("un", None), Delisting("un", [("1", "A", "0")])
+    changes = Settings(), Settings(True, 90), Acceptance(), *removals, Release("Clear.", b"")
+    digests = (compute_statement_digest(policy.build_statement(change)) for change in changes)
+    assert [digest.hex()[:16] for digest in digests] == [
+        "db98132ef02a9220",
+        "2666bb9833cfb53a",
+        "cf8df0ac66ef783a",
+        "a5083abf0184e5f1",
+        "f97cb8a7f3b4548d",
+        "8a92497cd1c855f0",
+    ]
