@@ -33,6 +33,7 @@ from tallystick.services.books.web.templating import WEB_FOLDER
 from tallystick.wallet.errors import NotSent, OutcomeUnknown
 from tests.books.approvers import ANNA, BEN, ApprovingBank, LedgerNodes, key_signer
 from tests.books.fraud_alert_scenario import MODEL, REASONS
+from tests.books.hub_customers import ERIKA
 from tests.books.ledgers import ALDER, CENTRAL, AccountHolder
 from tests.books.page_client import PagesHarness
 from tests.books.shards import shared_mixed_scenario
@@ -273,6 +274,26 @@ def restrict_account(site: Site) -> None:
         user.sees("Lift")
 
 
+def freeze_customers(site: Site) -> None:
+    holder = site.bank.customer()
+    site.bank.harness.index_new_blocks()
+    with site.visit("read:own submit compliance", site.bank.root) as user:
+        user.open(f"/customers/{holder.account.hex()}", "customer")
+        user.press("Freeze customer", "control_sign")
+        user.press("Sign and submit", "account_controls")
+        user.open(f"/customers/{holder.account.hex()}", "customer")
+        user.sees("This customer is frozen")
+
+        user.open("/payees", "payees")
+        user.fill(name=ERIKA[0], iban=ERIKA[1], account=site.bank.root.account.hex())
+        user.press("Add payee", "payees")
+        user.open(f"/customers?q={ERIKA[1]}", "customers")
+        user.open(user.find_link("/customers/"), "customer")
+        user.fill(**{"freeze-reason": "Court order."})
+        user.press("Freeze customer", "customer")
+        user.sees("clear its hit in the case")
+
+
 def investigate(site: Site) -> None:
     bank = site.bank
     case, _, _ = bank.hit(bank.customer(), "Dorian Velkasz", 40_00)
@@ -284,8 +305,6 @@ def investigate(site: Site) -> None:
         user.tab.locator("form:has([value=clear_hit]) [name=text]").fill("Another birth date.")
         user.press("Clear", "blocked_amounts")
         user.press("Release the amount", "control_sign")
-        user.open("/customers", "customers")
-        user.open(user.find_link("/customers/"), "customer")
         user.open("/cases", "cases")
         assert user.download(user.find_link("/case-exports/"))
         user.fill(**{"new-account": bank.scenario.second.account.hex(), "new-reason": "A tip."})
@@ -413,6 +432,7 @@ TOURS = (
     review_held_payment,
     restrict_account,
     investigate,
+    freeze_customers,
     sign_screening_decisions,
     review_fraud_alert,
     approve,

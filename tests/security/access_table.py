@@ -331,6 +331,7 @@ PAGES = {
     **for_routes(allow(OFFICERS), "GET /cases", "GET /case-exports/{table}"),
     "GET /customers": allow(OFFICERS),
     "GET /customers/{customer}": OWN_CASE,
+    "POST /customers/{customer}": OWN_CASE | allow(OWN_OFFICERS, 400),
     "POST /cases": allow(OFFICERS, 400),
     **for_routes(OWN_CASE, "GET /cases/{number}", "GET /cases/{number}/export"),
     "POST /cases/{number}": OWN_CASE | allow(OWN_OFFICERS, 400),

@@ -90,6 +90,7 @@ NEVER_SUCCEEDS = {
         "POST /cases/{number}",
         "POST /cases/{number}/blocked",
         "POST /compliance/send",
+        "POST /customers/{customer}",
         "POST /deals",
         "POST /deals/sign",
         "POST /issue",

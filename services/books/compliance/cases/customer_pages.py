@@ -1,24 +1,31 @@
 """The customer search, and each customer's page with its freeze form."""
 
+from asyncio import to_thread
 from re import fullmatch
 from typing import Final
 
 from aiohttp import web
 
-from tallystick.network.wire.errors import bad_request_error
+from tallystick.network.wire.errors import bad_field_error, bad_request_error
 from tallystick.network.wire.money import asset_decimals
 from tallystick.services.books.compliance.cases.actions import TEXT_MAX
+from tallystick.services.books.compliance.cases.customer_freezes import freeze_customer
 from tallystick.services.books.compliance.cases.customer_queries import (
     PAGE_SIZE,
     SUMMED_MAX,
     load_customer_file,
+    require_customer,
     search_customers,
 )
+from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
 from tallystick.services.books.compliance.cases.views import OUTCOME_NAMES
+from tallystick.services.books.payments.control_signing import list_signers
 from tallystick.services.books.queries.customers import END_MS
 from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.personal_data.authors import pseudonymize_subject
+from tallystick.services.personal_data.vault import PersonId
 
 PAGES: Final = PageTable(log=None)
 """These handlers write their own access log entries, and show nothing if that fails."""
@@ -58,6 +65,8 @@ async def show_customer_page(page_request: PageRequest) -> web.StreamResponse:
         record.as_of,
         record=record,
         before=before,
+        signers=await list_signers(page_request) if record.accounts else (),
+        typed={},
         summed_max=SUMMED_MAX,
         draw=build_flow_diagram,
         decimals=asset_decimals,
@@ -67,6 +76,37 @@ async def show_customer_page(page_request: PageRequest) -> web.StreamResponse:
         at_ms=page_request.now_ms,
         poll=None,
     )
+
+
+@PAGES.add("POST /customers/{customer}")
+async def freeze_hub_customer(page_request: PageRequest) -> web.StreamResponse:
+    """Freeze a customer who has no ledger account, and open a case in which that can be lifted."""
+    officer, key, books = (
+        page_request.require_officer(),
+        _parse_key(page_request),
+        page_request.books,
+    )
+    reason = (await page_request.read_form()).get("text", "").strip().replace("\r\n", "\n")
+    named, customer = await books.run_query(require_customer, officer.bank, key)
+    if customer.accounts:
+        raise bad_field_error(
+            "This customer has a ledger account, so a reviewer must sign the freeze."
+        )
+    if not 0 < len(reason) <= TEXT_MAX:
+        raise bad_field_error(f"Enter a reason of at most {TEXT_MAX:,} characters.")
+    author = await to_thread(pseudonymize_subject, books.keys, officer.name)
+    await books.database.write_durably(
+        freeze_customer,
+        books.keys,
+        officer.bank,
+        PersonId(key),
+        name=named.name,
+        author=author,
+        reason=reason,
+        now_ms=page_request.now_ms,
+    )
+    await file_alerts(books, page_request.now_ms, batches_max=1)
+    return redirect(f"/customers/{key.hex()}")
 
 
 def _parse_key(page_request: PageRequest) -> bytes:

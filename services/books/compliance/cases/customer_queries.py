@@ -15,6 +15,10 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.alerts.store import AlertSource, decrypt_alert_details
 from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.customer_freezes import (
+    read_freeze_state,
+    read_freezes,
+)
 from tallystick.services.books.compliance.cases.money_flow import summarize_flows
 from tallystick.services.books.compliance.cases.queries import (
     ACCOUNTS_MAX,
@@ -50,6 +54,7 @@ from tallystick.services.books.queries.customers import (
 from tallystick.services.books.queries.name_lookup import parties_by_number
 from tallystick.services.books.queries.payee_names import attach_payee_names, find_payee_accounts
 from tallystick.services.personal_data.identifiers import fold_text
+from tallystick.services.personal_data.vault import PersonId
 
 PAGE_SIZE: Final = 25
 """Maximum length of a list of customers or payments."""
@@ -75,6 +80,8 @@ class CustomerFile:
     hits: Sequence[AlertView]
     """The newest alert of each hit on the customer or in their payments."""
     cases: Sequence[CaseSummary]
+    freeze: str | None
+    """`in_force`, `pending`, or `partial` if some of the ledger accounts are not frozen."""
     as_of: AsOf
 
 
@@ -193,8 +200,24 @@ def load_customer_file(
         limits=limits,
         hits=hits,
         cases=cases,
+        freeze=_read_freeze(snapshot, customer),
         as_of=snapshot.as_of,
     )
+
+
+def _read_freeze(snapshot: ReadSnapshot, customer: BankCustomer) -> str | None:
+    if not (freezes := read_freezes(snapshot, customer.bank)):
+        return None
+    vault = require_present(snapshot.vault, "customers require the vault")
+    states = {
+        read_freeze_state(snapshot, vault, customer.bank, PersonId(person))
+        for person in customer.people
+    }
+    if not any(states) and freezes.isdisjoint(customer.accounts):
+        return None
+    if not freezes.issuperset(customer.accounts):
+        return "partial"
+    return "pending" if "pending" in states else "in_force"
 
 
 def _load_hits_and_cases(

@@ -20,6 +20,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import LimitRow, Period, RestrictionFlag
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.compliance.cases.blocked_amount_queries import list_blocked_amounts
+from tallystick.services.books.compliance.cases.freezes import FREEZE_FLAGS
 from tallystick.services.books.compliance.controls.incoming_findings import (
     IncomingPage,
     list_incoming_findings,
@@ -55,6 +56,7 @@ ACTIONS: Final = {
     "review": (RestrictionFlag.REVIEW, "Put under review", "Every outgoing payment needs review."),
     "stop-debits": (RestrictionFlag.NO_DEBITS, "Stop debits", "No payment can leave."),
     "stop-credits": (RestrictionFlag.NO_CREDITS, "Stop credits", "No payment can arrive."),
+    "freeze": (FREEZE_FLAGS, "Freeze", "No payment can leave or arrive until this is lifted."),
     "close": (RestrictionFlag.CLOSED, "Close", "No payment can leave or arrive."),
 }
 """The flag, label and effect of each button."""

@@ -6,8 +6,10 @@ import pytest
 
 from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.services.books.compliance.cases import customer_queries as queries
+from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
 from tallystick.services.books.compliance.cases.export import export_case
 from tallystick.services.books.compliance.cases.export_verification import verify_export
+from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.queries import customers
@@ -171,3 +173,27 @@ def test_page_is_for_own_officers_logs_access_and_ends_with_erasure(tmp_path):
         assert officer.open(path).status == 404
         text = officer.open(find_page(bank, "m")).text
         assert ("Name not available 20.00" in text, "Erika" in text) == (True, False)
+
+
+def test_freeze_stops_one_customer_until_two_officers_lift_it(tmp_path):
+    with serve_hub_bank(tmp_path) as bank:
+        run, officer = bank.harness.run, sign_in(bank)
+        orders = make_order(ERIKA, 10), make_order(MAX, 20)
+        run(bank.check(*orders))
+        run(bank.database.write(set_dual_approval_to_clear, ALDER, True, 1))
+        path, ids = find_page(bank, ERIKA[1]), [order.id for order in orders]
+        assert (
+            officer.send(f"/customers/{bank.checking.account.hex()}", text="Order.").status == 400
+        )
+        assert [officer.send(path, text=text).status for text in (" ", "Order.")] == [400, 303]
+        alert = read_json(bank, "/v1/cases/1")["alerts"][0]["id"]
+        for name in ("olga", "omar"):
+            assert [
+                *run(bank.books.run_query(find_frozen_payments, bank.vault, ALDER, ids))
+            ] == ids[:1]
+            assert "To lift the freeze" in officer.open(path).text
+            user = PageClient(bank.harness).sign_in(
+                bank.harness.token("read:own compliance", ALDER, sub=name)
+            )
+            user.send("/cases/1", action="clear_hit", alert=alert, text="Withdrawn.")
+        assert "Freeze customer" in officer.open(path).text
