@@ -15,6 +15,7 @@ from sqlalchemy import Connection
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.payment_events import own_legs
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import chain_of, genesis_hash
 from tallystick.network.wire.ids import TxDigest
@@ -190,7 +191,8 @@ class ScoreRequestHandler:
             return []
         payments = decode_payments(raw_transactions, assess)
         self._trace_assessment(payment.id for _, payment in payments)
-        account_info = await self._load_accounts([payment for _, payment in payments])
+        has_parties = assess or any(parse_uetr_id(payment.id) for _, payment in payments)
+        account_info = await self._load_accounts([item for _, item in payments], has_parties)
         local_payments = []
         for raw, payment in payments:
             if (payer := account_info.get(payment.account)) is None:
@@ -211,6 +213,7 @@ class ScoreRequestHandler:
         for start in range(0, len(local_payments), slice_size):
             verified = self._verify_payments(local_payments[start : start + slice_size])
             screening_results: Mapping[bytes, ScreeningResult] | None = None
+            customers: CustomerLookup | None = None
             if assess:
                 outages: set[bytes] = set()
                 verified, screening_results = await self._screen_or_defer(
@@ -224,21 +227,13 @@ class ScoreRequestHandler:
                     raws = {body.raw for body, _ in verified if body.digest in outages}
                     failed |= raws & required_payments
                     verified = [(body, item) for body, item in verified if body.raw not in failed]
-            else:
+            elif has_parties:
                 customers, _ = await self._load_customers(verified, {}, set())
             payments_by_digest = {body.digest: payment for body, payment in verified}
-            required_digests = {
-                body.digest for body, _ in verified if body.raw in required_payments
-            }
+            digests = {body.digest for body, _ in verified if body.raw in required_payments}
             await self._store.add(payments_by_digest, self._ledger_time_ms(now_ms))
             drafts = self._attest_payments(
-                payments_by_digest,
-                account_info,
-                now_ms,
-                screening_results,
-                required_digests,
-                customers,
-                {},
+                payments_by_digest, account_info, now_ms, screening_results, digests, customers, {}
             )
             attestations += await self._attester.add_external_signatures(drafts)
             if time.monotonic() > deadline_s:
@@ -249,10 +244,12 @@ class ScoreRequestHandler:
         """Record a span without a duration, because a hit takes longer than a clear result."""
         record_step("assess payment", lambda: load_traces(self._primary.database, ids))
 
-    async def _load_accounts(self, payments: Iterable[Outgoing]) -> Mapping[bytes, Payer]:
+    async def _load_accounts(
+        self, payments: Iterable[Outgoing], with_counterparties: bool = True
+    ) -> Mapping[bytes, Payer]:
         """Return at least those accounts of these payments that the books have."""
         account_info = self._payers
-        accounts = (collect_accounts(payment, True) for payment in payments)
+        accounts = (collect_accounts(payment, with_counterparties) for payment in payments)
         if missing := {item for group in accounts for item in group if item not in account_info}:
             self._indexed_ms, indexed_accounts = await self._books.run_query(
                 lambda snapshot: (snapshot.as_of.time_ms, fetch_payers(snapshot, missing))
