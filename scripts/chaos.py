@@ -3,9 +3,10 @@
 The bank has two instances of each service, and PostgreSQL under Patroni. Both banks' hubs send
 payments, files, pain.001 orders, recalls and returns over HTTPS. Every kind of fault occurs at
 least once. Three kinds lose data while payments are held, queued, awaiting approval and in flight.
-Afterwards, each stored message must have one final status, which agrees with the ledger,
-each payment its delivery and notifications, and the balances must reconcile. The seed fixes the
-traffic and the faults, but not their timing. Installing the servers requires root.
+Parties are listed and frozen meanwhile, and their money must stay where it is. Afterwards, each
+stored message must have one final status, which agrees with the ledger, each clean payment its
+delivery and notifications, and the balances must reconcile. The seed fixes the traffic and the
+faults, but not their timing. Installing the servers requires root.
 """
 
 import argparse
@@ -23,7 +24,8 @@ from pathlib import Path
 from typing import Final
 
 from localnet.hub_accidents import lose_commits, open_gap, require_lost_message, restore_backup
-from localnet.hub_pending import PendingPayments
+from localnet.hub_pending import PendingPayments, poll_wallets
+from localnet.hub_sanctions import Sanctions
 from localnet.hub_traffic import HubTraffic, run_hubs
 from localnet.network import BUSY_S, ScriptError, wait_until
 from localnet.production_instances import LEASES, BankInstance
@@ -51,6 +53,10 @@ class Campaign:
     file_sizes: Sequence[int] = (520, 40, 40, 40, 40)
     """A gateway stores 500 messages in one transaction."""
     fault_counts: Counter[str] = field(default_factory=Counter)
+    sanctions: Sanctions = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.sanctions = Sanctions(self.traffic, self.rng)
 
     def run(self, minutes: float, per_s: float = 1.0) -> list[str]:
         """Inject faults for `minutes`, and return the discrepancies that remain."""
@@ -72,7 +78,7 @@ class Campaign:
             self.fault_counts[fault] += 1
             self.traffic.count_tasks()
         wait_until(self.traffic.has_sent_every_kind, "the hubs have stopped sending", 5 * BUSY_S)
-        return self.traffic.finish()
+        return self.traffic.finish(self.sanctions.review_hits)
 
     def summarize(self) -> str:
         records = self.traffic.records
@@ -81,7 +87,8 @@ class Campaign:
         failures = sum(len(hub.failure_times_s) for hub in self.traffic.hubs.values())
         return (
             f"{faults}\n{kinds['pacs.008']} payments, {kinds['pacs.004']} returns and "
-            f"{len(records.recalls)} recalls; {failures} failed requests; "
+            f"{len(records.recalls)} recalls; {len(records.stopped)} payments of listed or frozen "
+            f"parties; {failures} failed requests; "
             f"{len(self.traffic.unconfirmed)} submissions were neither stored nor resent"
         )
 
@@ -89,11 +96,16 @@ class Campaign:
         """Cause an accident, after which the database knows only half of the pending payments."""
         print(f"{time.strftime('%X')} {elapsed_s:5.0f} s  {fault}", flush=True)
         traffic, bank = self.traffic, self.traffic.network.redundant_bank
-        pending = PendingPayments(traffic, self.rng)
+        pending, sanctions = PendingPayments(traffic, self.rng), self.sanctions
+        namesake = sanctions.clear_namesake()
+        sanctions.send_stopped_payments()
         pending.add()
         since_s, earlier = time.monotonic(), [*traffic.sent_s]
         finished = set(earlier).difference(traffic.list_unfinished(earlier))
         with ACCIDENTS[fault](traffic):
+            sanctions.reverse_clearing(namesake)
+            sanctions.restrict_pending_parties()
+            sanctions.send_stopped_payments()
             pending.add()
             traffic.send_file(bank.bic, file_size)
             time.sleep(self.rng.uniform(0.2, 1.0 + file_size / 400))
@@ -103,9 +115,14 @@ class Campaign:
             traffic.records.forgotten |= {
                 order.uetr for order in exposed if order.debtor.bic == bank.bic
             }
+            sanctions.recover()
         bank.wait_until_ready()
+        traffic.is_paused = False
+        sanctions.send_stopped_payments(2)
         traffic.resend(bank.bic, since_s)
         pending.finish()
+        sanctions.fund_queue()
+        poll_wallets(sanctions.review_hits, "a stopped payment has no final status")
 
     def _inject(self, fault: str, file_size: int, elapsed_s: float) -> None:
         network, rng = self.traffic.network, self.rng
@@ -119,6 +136,7 @@ class Campaign:
             self.traffic.send_file(bank.bic, file_size, victim.get_relay_port(bank.gateway_port))
         else:
             self.traffic.send_file(network.bank_a.bic, file_size)
+        self.sanctions.send_stopped_payments()
         time.sleep(rng.uniform(0.0, 0.2 + file_size / 400))
         self._disrupt(fault, victim, service)
         bank.wait_until_ready()

@@ -1,7 +1,7 @@
-"""The faults in which the redundant bank loses data, each with the manual's recovery.
+"""The faults in which the redundant bank loses data.
 
 Each is a context manager. The bank loses what it stores within the block, or for a gap, the blocks
-that follow it.
+that follow it. The traffic may be left paused.
 """
 
 import shutil
@@ -34,12 +34,9 @@ def restore_backup(traffic: HubTraffic) -> Iterator[None]:
     traffic.is_paused = True  # or the backlog would depend on the machine's speed
     (backup,) = folder.glob("books-*")
     bank.run("books", "restore", str(backup), _BOOKS_CONFIG, "--yes")
-    bank.run("bank", "setup", "--yes", "--timeout=60")  # imports the sanctions lists again
     shutil.rmtree(folder)
     for instance in bank.instances:
         instance.start()
-    bank.wait_until_ready()
-    traffic.is_paused = False
 
 
 @contextmanager
@@ -77,7 +74,6 @@ def open_gap(traffic: HubTraffic) -> Iterator[None]:
         _restore_archive(party)
     wait_until(lambda: not has_gaps(), "the gap remains", 3 * BUSY_S)
     network.consortium.start_pruning()
-    traffic.is_paused = False
 
 
 def _restore_archive(party: Party) -> None:

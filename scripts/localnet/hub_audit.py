@@ -9,6 +9,7 @@ from localnet.https_hub import Event
 from localnet.hub_messages import Order
 
 PAYMENT, RETURN = "pacs.008", "pacs.004"
+DECLINED: Final = "RJCT MS03"
 RECALLED: Final = "RJCT DS02"
 EXPIRED: Final = ("RJCT AB03", "RJCT AM04")
 """The statuses of a payment whose time for an approval, a review or the queue has run out."""
@@ -45,6 +46,11 @@ class HubRecords:
     """The UETRs of unfinished payments whose messages the payer's gateway may have lost."""
     overdue: set[str] = field(default_factory=set)
     """The UETRs of payments that an outage has delayed beyond any deadline."""
+    screening_bic: str = ""
+    stopped: set[Order] = field(default_factory=set)
+    """The payments with a party that the bank with `screening_bic` has listed or frozen."""
+    issued_minor: Counter[str] = field(default_factory=Counter)
+    """What each bank was issued in the asset that none of its payments settles in."""
 
     def list_finished(self) -> set[tuple[str, str]]:
         """Return the message type and UETR of all that has a final status in an outbox."""
@@ -64,8 +70,11 @@ def audit(
     ledger: Sequence[Transfer],
     balances: Mapping[str, Collection[int]],
     opening_minor: int,
+    blocked_minor: Collection[int] = (),
 ) -> list[str]:
-    """Return every discrepancy. `balances` has each bank's balance from every source."""
+    """Return every discrepancy. `balances` has each bank's balance from every source, and
+    `blocked_minor` each amount that is blocked at the screening bank.
+    """
     codes: defaultdict[tuple[str, str], set[str]] = defaultdict(set)
     """The final codes in responses and in the outbox, by message type and UETR."""
     outbox_counts: Counter[tuple[str, str]] = Counter()
@@ -85,10 +94,16 @@ def audit(
         if outbox_counts[key] != 1 or len(codes[key]) != 1:
             count = "several" if outbox_counts[key] else "no"
             problems.append(f"{count} final statuses in the outbox: {key} {sorted(codes[key])}")
+    stopped = set(map(Transfer.from_order, records.stopped))
+    outgoing = {entry for entry in stopped if entry.payer == records.screening_bic}
+    withheld = stopped.intersection(settled) - outgoing
+    problems += [f"listed or frozen money moved: {entry}" for entry in outgoing & settled.keys()]
+    problems += _compare_blocks(withheld, outgoing, blocked_minor)
     for entry in ordered:
         is_recalled = entry.kind == PAYMENT and entry.uetr in records.recalls
         expected = {"ACSC", *([RECALLED] if is_recalled else ())}
         expected.update(EXPIRED if entry.uetr in records.overdue else ())
+        expected.update((DECLINED, *EXPIRED) if entry in outgoing else ())
         for code in codes[entry[:2]]:
             if (code == "ACSC") != (entry in settled):
                 problems.append(f"status contradicts the ledger: {code} for {entry}")
@@ -101,8 +116,8 @@ def audit(
         if "ACSC" in codes[key]
     ]
     problems += _compare_recalls(records, codes, settled_keys)
-    problems += _compare_deliveries(records.events, settled)
-    problems += _compare_balances(records.events, ledger, balances, opening_minor)
+    problems += _compare_deliveries(records.events, settled, withheld)
+    problems += _compare_balances(records, ledger, balances, opening_minor)
     return problems
 
 
@@ -122,11 +137,23 @@ def _compare_recalls(
                 yield f"recall contradicts the ledger: {code} for {uetr}"
 
 
-def _compare_deliveries(events: Collection[Event], settled: Collection[Transfer]) -> Iterator[str]:
+def _compare_blocks(
+    withheld: Collection[Transfer], outgoing: Collection[Transfer], blocked_minor: Collection[int]
+) -> Iterator[str]:
+    """An outgoing payment that the gateway has not submitted, or has cancelled, blocks nothing."""
+    yield from (f"not blocked: {e}" for e in withheld if e.amount_minor not in blocked_minor)
+    surplus = Counter(blocked_minor) - Counter(e.amount_minor for e in (*withheld, *outgoing))
+    yield from (f"blocked without a cause: {amount_minor}" for amount_minor in surplus)
+
+
+def _compare_deliveries(
+    events: Collection[Event], settled: Collection[Transfer], withheld: Collection[Transfer]
+) -> Iterator[str]:
     """Each payment has one message and two notifications. A repeat must have the same id."""
     expected: Counter[tuple[str, str, str, int]] = Counter()
-    for kind, uetr, payer, payee, amount_minor in settled:
-        expected[payee, kind, uetr, amount_minor] += 1
+    for entry in settled:
+        kind, uetr, payer, payee, amount_minor = entry
+        expected[payee, kind, uetr, amount_minor] += entry not in withheld
         expected[payee, "camt.054", uetr, amount_minor] += 1
         expected[payer, "camt.054", uetr, -amount_minor] += 1
     actual = Counter(
@@ -139,7 +166,7 @@ def _compare_deliveries(events: Collection[Event], settled: Collection[Transfer]
 
 
 def _compare_balances(
-    events: Collection[Event],
+    records: HubRecords,
     ledger: Sequence[Transfer],
     balances: Mapping[str, Collection[int]],
     opening_minor: int,
@@ -148,6 +175,7 @@ def _compare_balances(
         received = sum(entry.amount_minor for entry in ledger if entry.payee == bic)
         paid = sum(entry.amount_minor for entry in ledger if entry.payer == bic)
         expected = opening_minor + received - paid
-        notified = sum(e.amount_minor for e in events if (e.bic, e.kind) == (bic, "camt.054"))
+        entries = (e for e in records.events if (e.bic, e.kind) == (bic, "camt.054"))
+        notified = sum(entry.amount_minor for entry in entries) - records.issued_minor[bic]
         if {*reported, notified} != {expected}:
             yield f"balance differs: {bic} has {reported} and was told {notified}, not {expected}"

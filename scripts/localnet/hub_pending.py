@@ -17,6 +17,8 @@ from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.errors import NotFound, WalletError
 
 POLL_S: Final = 1.0
+LARGE_MINOR: Final = 10_000_01
+"""The smallest amount that needs an approver."""
 DECISION_S: Final = 10.0
 """How long an approver or a reviewer waits for the outcome."""
 
@@ -35,8 +37,8 @@ class PendingPayments:
         held, queued, large = (self.traffic.generate_order(bank.bic, self.rng) for _ in range(3))
         orders = [
             replace(held, debtor=bank.get_limited_customer("hold"), amount_minor=1_000_01),
-            replace(queued, currency="USD"),  # the bank has none
-            replace(large, amount_minor=10_000_01),
+            replace(queued, currency="USD", amount_minor=100_00),  # more than the bank has
+            replace(large, amount_minor=LARGE_MINOR),
         ]
         self.orders += orders
         self.traffic.send_payments(orders)
@@ -51,12 +53,13 @@ class PendingPayments:
                     wallet.list_approvals(payment=(account, large_id))
                 )
 
-            _poll(are_pending, f"not held, queued and awaiting approval: {orders}")
-        _poll(lambda: orders[-1] in self.traffic.records.orders, "the hub has no response")
+            poll_wallets(are_pending, f"not held, queued and awaiting approval: {orders}")
+        poll_wallets(lambda: orders[-1] in self.traffic.records.orders, "the hub has no response")
 
     def finish(self) -> None:
-        """Recall the queued payments, and approve or release the others."""
+        """Recall the queued payments, release the held ones, and approve whatever is waiting."""
         traffic, bank = self.traffic, self.traffic.network.bank_b
+        ids = {derive_payment_id(PAYMENT, order.uetr) for order in self.orders}
         for order in self.orders:
             if order.currency == "USD":
                 traffic.recall(order, is_early=False)
@@ -72,11 +75,12 @@ class PendingPayments:
                         self._record_outcome(approver.approve(approval, timeout_s=DECISION_S))
                 for reviewer in reviewers:
                     for payment in reviewer.held_payments():
-                        with suppress(WalletError):
-                            reviewer.release(payment, timeout_s=DECISION_S)
+                        if payment.outcome.reference.id in ids:
+                            with suppress(WalletError):
+                                reviewer.release(payment, timeout_s=DECISION_S)
                 return not traffic.list_unfinished(self.orders)
 
-            _poll(decide, f"not all have ended: {[order.uetr for order in self.orders]}")
+            poll_wallets(decide, f"not all have ended: {[order.uetr for order in self.orders]}")
 
     def _record_outcome(self, outcome: object) -> None:
         """Have the audit check a settlement that the approver saw."""
@@ -85,7 +89,9 @@ class PendingPayments:
             self.traffic.receive(Event(bic, "", "pacs.002", id_.uetr, "ACSC", about=PAYMENT))
 
 
-def _poll(condition: Callable[[], bool], timeout_message: str) -> None:
+def poll_wallets(condition: Callable[[], bool], timeout_message: str) -> None:
+    """Wait for a condition whose wallets may fail while the services recover."""
+
     def check() -> bool:
         time.sleep(POLL_S)
         try:

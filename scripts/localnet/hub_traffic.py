@@ -58,7 +58,7 @@ class HubTraffic:
 
     def __init__(self, network: ProductionNetwork, seed: int) -> None:
         self.network = network
-        self.records = HubRecords()
+        self.records = HubRecords(screening_bic=network.bank_b.bic)
         self.sent_s: dict[Order, float] = {}
         self.unconfirmed: list[Sequence[Order]] = []
         """The submissions that got no response, are not resent, and are not known to be stored."""
@@ -128,12 +128,15 @@ class HubTraffic:
                 batch = group[start : start + RESENDS_MAX]
                 list(self._pool.map(send_again, batch, timeout=3 * BUSY_S))
 
-    def finish(self) -> list[str]:
-        """Stop sending, and return the discrepancies that remain once nothing changes any more."""
+    def finish(self, review: Callable[[], object] = lambda: None) -> list[str]:
+        """Stop sending, and return the discrepancies that remain once nothing changes any more.
+        `review` does the staff's work in the meantime.
+        """
         self._is_finished.set()
         previous, changed_s = None, time.monotonic()
         while True:
             time.sleep(AUDIT_INTERVAL_S)
+            review()
             is_idle = self.count_tasks() == len(self.hubs)
             problems = self._audit() + ["unanswered requests: the hubs still resend"] * (
                 not is_idle
@@ -161,6 +164,13 @@ class HubTraffic:
                 events={**records.events},
             )
 
+    def list_blocked_amounts(self, asset: str) -> list[int]:
+        """Return what the ledger has blocked on the redundant bank's settlement account."""
+        bank = self.network.bank_b
+        with bank.staff["olga"].open_wallet() as wallet:
+            blocks = wallet.controls(bank.settlement_account).restrictions
+        return [block.amount_minor for block in blocks if block.asset == asset]
+
     def _audit(self) -> list[str]:
         """Read the payments from the books of bank-a, and the balances from the nodes and from the
         books of the redundant bank.
@@ -182,7 +192,9 @@ class HubTraffic:
         primary = self.network.cluster.find_primary_server()
         indexed_minor = primary.execute_sql(_BALANCE.format(bank_b.settlement_account), "books")
         balances[bank_b.bic].append(int(indexed_minor))
-        return audit(self.copy_records(), ledger, balances, int(Decimal(OPENING_BALANCE) * 100))
+        blocked_minor = self.list_blocked_amounts("EUR")
+        opening_minor = int(Decimal(OPENING_BALANCE) * 100)
+        return audit(self.copy_records(), ledger, balances, opening_minor, blocked_minor)
 
     def _send_steadily(self, per_s: float, mix: Sequence[str], rng: random.Random) -> None:
         for kind in cycle(rng.sample(mix, len(mix))):

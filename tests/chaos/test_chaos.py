@@ -52,4 +52,5 @@ def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_siz
     assert campaign.fault_counts == dict.fromkeys(campaign.faults, 1)
     assert len({(order.debtor.bic, order.message_type) for order in traffic.records.orders}) == 4
     assert traffic.records.recalls
+    assert len({(order.debtor.bic, order.currency) for order in traffic.records.stopped}) == 3
     assert traffic.hubs[traffic.network.bank_b.bic].failure_times_s

@@ -22,16 +22,23 @@ EVENTS = {
     *(STATUS, STATUS._replace(id=""), STATUS._replace(id="out/0", code="PDNG")),
     *(DELIVERY, DEBIT, CREDIT, REJECTION, CANCELLATION),
 }
+INCOMING_HIT = {"stopped": {PAID}, "screening_bic": "B"}
 LOST = {"forgotten": {"paid", "recalled"}, "overdue": {"paid", "recalled"}}
 
 
 def list_findings(
-    without=(), added=(), ledger=(TRANSFER,), recalls=("recalled",), balance=70, **exposed
+    without=(),
+    added=(),
+    ledger=(TRANSFER,),
+    recalls=("recalled",),
+    balance=70,
+    blocked=(),
+    **exposed,
 ):
     events = dict.fromkeys(EVENTS - set(without) | set(added), 0.0)
     orders = [PAID, replace(PAID, uetr="recalled")]
     records = HubRecords(orders, dict.fromkeys(recalls, False), events, **exposed)
-    problems = audit(records, ledger, {"A": [70, balance], "B": [130]}, 100)
+    problems = audit(records, ledger, {"A": [70, balance], "B": [130]}, 100, blocked)
     return {problem.partition(":")[0] for problem in problems}
 
 
@@ -41,12 +48,18 @@ def change(event, **fields):
 
 def test_correct_run_has_no_findings():
     assert list_findings() == set()
+    assert list_findings(**INCOMING_HIT, without=[DELIVERY], blocked=[30]) == set()
     assert list_findings(**LOST, **change(REJECTION, code="RJCT AB03")) == set()
 
 
 @pytest.mark.parametrize(
     ("finding", "fault"),
     [
+        ("listed or frozen money moved", {"stopped": {PAID}, "screening_bic": "A"}),
+        ("surplus pacs.008", INCOMING_HIT),
+        ("not blocked", INCOMING_HIT),
+        ("blocked without a cause", {"blocked": [30]}),
+        ("blocked without a cause", {**INCOMING_HIT, "blocked": [30, 30]}),
         ("paid 2 times", {"ledger": [TRANSFER, TRANSFER]}),
         ("paid without an order", {"ledger": [TRANSFER._replace(amount_minor=31)]}),
         ("no final statuses in the outbox", {"without": [STATUS]}),
