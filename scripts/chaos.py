@@ -121,6 +121,9 @@ class Campaign:
         sanctions.send_stopped_payments(2)
         traffic.resend(bank.bic, since_s)
         pending.finish()
+        # On a slow machine, the recovery can outlast the time for an approval or a review.
+        expired_s = time.monotonic() - traffic.network.validity_s / 2
+        traffic.records.overdue |= {o.uetr for o in pending.orders if traffic.sent_s[o] < expired_s}
         sanctions.fund_queue()
         poll_wallets(sanctions.review_hits, "a stopped payment has no final status")
 

@@ -9,7 +9,8 @@ from localnet.https_hub import Event
 from localnet.hub_messages import Order
 
 PAYMENT, RETURN = "pacs.008", "pacs.004"
-DECLINED: Final = "RJCT MS03"
+STOPPED: Final = ("RJCT MS03", "RJCT DS02")
+"""The statuses of a payment that the bank declines, or revokes from the queue."""
 RECALLED: Final = "RJCT DS02"
 EXPIRED: Final = ("RJCT AB03", "RJCT AM04")
 """The statuses of a payment whose time for an approval, a review or the queue has run out."""
@@ -103,7 +104,7 @@ def audit(
         is_recalled = entry.kind == PAYMENT and entry.uetr in records.recalls
         expected = {"ACSC", *([RECALLED] if is_recalled else ())}
         expected.update(EXPIRED if entry.uetr in records.overdue else ())
-        expected.update((DECLINED, *EXPIRED) if entry in outgoing else ())
+        expected.update((*STOPPED, *EXPIRED) if entry in outgoing else ())
         for code in codes[entry[:2]]:
             if (code == "ACSC") != (entry in settled):
                 problems.append(f"status contradicts the ledger: {code} for {entry}")

@@ -26,6 +26,7 @@ PATIENCE_S: Final = 20.0
 """How long the officers wait for the message of a clean credit before they release it."""
 
 _REASON: Final = "Checked against the documents."
+_LOST_FREEZE: Final = "Customer frozen at"
 _COUNT_STALE_LISTS: Final = (
     "SELECT count(*) FROM screening_lists WHERE ended_ms IS NULL AND checked_ms = 0"
 )
@@ -135,7 +136,7 @@ class Sanctions:
             self.traffic.records.issued_minor[self.bank.bic] += missing_minor
 
     def review_hits(self) -> bool:
-        """Confirm the open hits, except those on clean credits without a message. Return whether
+        """Clear the hits on lost freezes and clean credits, and confirm the others. Return whether
         all stopped payments have a final status.
         """
         stopped = [*self.traffic.records.stopped]
@@ -146,11 +147,13 @@ class Sanctions:
                 for hit in await wallet.books.hits.listed():
                     seen_s = self._first_seen_s.setdefault(hit.id, time.monotonic())
                     is_overdue = time.monotonic() > seen_s + PATIENCE_S
+                    name = hit.screened_name or ""
+                    is_clean = name.removeprefix("Payment ") in clean
                     with suppress(NotAccepted):  # the hit has changed, or the officer has signed
-                        if (hit.screened_name or "").removeprefix("Payment ") not in clean:
-                            await wallet.books.hits.confirm(hit, _REASON)
-                        elif is_overdue:
+                        if name.startswith(_LOST_FREEZE) or (is_clean and is_overdue):
                             await wallet.books.hits.clear(hit, _REASON)
+                        elif not is_clean:
+                            await wallet.books.hits.confirm(hit, _REASON)
 
         for officer in "olga", "omar":
             asyncio.run(review(officer))

@@ -34,7 +34,7 @@ REQUESTS_MAX: Final = 32
 """Open requests above which the steady traffic pauses."""
 RESENDS_MAX: Final = 16
 """Concurrent requests while a hub resends."""
-AUDIT_INTERVAL_S: Final = 2.0
+AUDIT_INTERVAL_S: Final = 4.0
 
 _PAYMENTS: Final = """
     SELECT id, payer, payee, amount_minor FROM v1_payments

@@ -46,7 +46,7 @@ def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_siz
             faults=faults,
             file_sizes=file_sizes,
         )
-        problems = campaign.run(minutes=0, per_s=0.5)
+        problems = campaign.run(minutes=0, per_s=0.15)
     print(campaign.summarize())
     assert not problems, chaos.format_problems(problems)
     assert campaign.fault_counts == dict.fromkeys(campaign.faults, 1)

@@ -159,8 +159,8 @@ def activate_list(connection: Connection, list_version: ListVersion, content: by
 
 
 def count_lost_freezes(connection: Connection, bank: int) -> int:
-    """Return the number of lost freezes that officers have not dealt with."""
-    is_lost = HITS.c.bank == bank, HITS.c.account == LOST_FREEZE, HITS.c.state == "open"
+    """Return the number of lost freezes whose hits are not cleared, which lifts a freeze."""
+    is_lost = HITS.c.bank == bank, HITS.c.account == LOST_FREEZE, HITS.c.state != "cleared"
     return connection.scalar(select(func.count()).where(*is_lost)) or 0
 
 

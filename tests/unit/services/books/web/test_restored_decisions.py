@@ -152,6 +152,7 @@ def test_no_import_counts_until_officers_have_dealt_with_a_lost_freeze(gateway):
     start_witness(gateway)
     restore()
     start_witness(gateway)
+    gateway.bank.decide("Customer frozen at 1970-01-01 00:00:00 UTC", "confirm_hit")
     gateway.bank.publish("ANOTHER, Person")
     assert not has_current_lists(gateway)
     checks = _BankChecks(None, "", ALDER, "alder", books := gateway.harness.books)
