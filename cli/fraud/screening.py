@@ -195,6 +195,8 @@ def freeze(
     """
     from tallystick.services.fraud.screening.composition import open_screener
 
+    if not reason.strip():
+        fail("a freeze needs a reason; give one with --reason")
     query = parse_payee_query(customer)
     marks = [mark for mark in query.identifiers if mark.startswith(("iban:", NUMBER_MARK))]
     if query.error or not marks:

@@ -10,6 +10,7 @@ import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from copy import copy
 from typing import Final
 
 import structlog
@@ -148,6 +149,9 @@ class Screener:
                 errors.append(
                     f"bank {bank}: import {', '.join(stale_lists)} again after the restore"
                 )
+                if bank in self.lists and not set(versions) <= set(self.attempted_versions):
+                    # Hits may be lost, and a new object has everything screened again.
+                    self.lists[bank] = copy(self.lists[bank])
             try:
                 await self._load_bank_lists(bank, versions)
             except OperationalError as error:

@@ -332,6 +332,13 @@ class PaymentProcessor:
                     continue
                 verdict = terms
             unpayable.append(((row, message), verdict))
+        # A rejection would use up a return's id, so that the payment could never be returned.
+        ids = [payment.row.key for payment in routed if payment.route.original]
+        if ids and (frozen := await self._ledger.restrictions.find_frozen(ids)):
+            unpayable += [
+                ((item.row, item.message), HELD) for item in routed if item.row.key in frozen
+            ]
+            routed = [payment for payment in routed if payment.row.key not in frozen]
         routed.sort(key=lambda payment: payment.row.number)
         return await self._apply_customer_limits(routed, unpayable), unpayable
 
@@ -422,11 +429,7 @@ class PaymentProcessor:
         returns = [
             (payment, payment.route.original) for payment in routed if payment.route.original
         ]
-        ids = [payment.row.key for payment, _ in returns]
-        frozen = await self._ledger.restrictions.find_frozen(ids) if ids else {}
-        # A rejection would use up the id, so that the payment could never be returned.
-        stopped = [((item.row, item.message), HELD) for item in routed if item.row.key in frozen]
-        returns = [(item, original) for item, original in returns if item.row.key not in frozen]
+        stopped = []
         for start in range(0, len(returns), CONCURRENT_LOOKUPS_MAX):
             batch = returns[start : start + CONCURRENT_LOOKUPS_MAX]
             reserve = self._ledger.returns.reserve

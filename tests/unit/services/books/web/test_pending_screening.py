@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 from sqlalchemy import insert
 
-from tallystick.common.errors import InvariantError
+from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, Restrict, Subject
@@ -19,6 +19,7 @@ from tallystick.services.books.compliance.screening import requests
 from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
 from tallystick.services.books.compliance.screening.records import _list_retention_records
+from tallystick.services.books.compliance.screening.tables import BLOCKED
 from tallystick.services.books.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
@@ -28,18 +29,20 @@ from tallystick.services.fraud.screening.decision import ScreeningResult
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.services.personal_data.record_kinds import DataSubject
+from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
 from tests.books.settlement import SCREENING_ROW
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 
 
-@pytest.fixture(scope="module")
-def gateway(tmp_path_factory):
+@pytest.fixture(scope="module", params=DATABASES)
+def gateway(request, tmp_path_factory):
     """A gateway with an empty account, whose unscreened payments are held."""
+    url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
     with (
         patch("tests.books.receiving_bank.SCREENING_ROW", replace(SCREENING_ROW, if_missing=2)),
-        open_receiving_bank(tmp_path_factory.mktemp("pending")) as gateway,
+        open_receiving_bank(tmp_path_factory.mktemp("pending"), url) as gateway,
     ):
         owner = insert(GATEWAY).values((1, ALDER, gateway.account.account, b"", 0))
         write(gateway, lambda connection: connection.execute(owner).rowcount)
@@ -146,6 +149,21 @@ def test_clearing_a_hit_does_not_resume_a_frozen_customers_payment(gateway):
     gateway.bank.decide("Dorran Maelwick", "clear_hit")
     assert settle(gateway, 1_00) == 1_00
     restrict(0, int(RestrictionFlag.NO_DEBITS))
+    assert settle(gateway) == 0
+
+
+def test_running_service_finds_a_pending_payments_lost_hit_again(gateway):
+    name = "Torvald Quennick"
+    store_name(gateway, queue_clear_payment(gateway, 1_00), name)
+    gateway.bank.import_name(name)
+    with patch.object(gateway.bank, "is_cut_off", True), pytest.raises(OperationalError):
+        gateway.bank.enforce()
+    write(gateway, lambda connection: connection.execute(BLOCKED.delete()).rowcount)
+    write(gateway, mark_lists_for_reimport)
+    gateway.run(gateway.bank.screening.screener.reload_lists())
+    assert settle(gateway, 1_00) == 1_00
+    gateway.bank.import_name("Unrelated Entry")
+    gateway.bank.decide(name, "clear_hit")
     assert settle(gateway) == 0
 
 

@@ -121,3 +121,14 @@ def test_blocked_amount_without_hit_suggests_both_commands(screening, monkeypatc
     _, output = screening("payments")
     assert ("in its case" in output) == has_case
     assert ("controls lift" in output and "controls seize" in output) != has_case
+
+
+def test_customer_is_frozen_once_however_the_account_is_written(screening):
+    options = "--reason", "Court order", "--json"
+    accounts = "de89 3704 0044 0532 0130 00", "DE89370400440532013000", "BANKDEFF/1234567"
+    first, second, other = (json.loads(screening("freeze", text, *options)[1]) for text in accounts)
+    assert first == second != other
+    assert first["in_force"]
+    for text in ("Marta Quill", "DE88370400440532013000"):
+        assert screening("freeze", text, *options)[0] == 1
+    assert "needs a reason" in screening("freeze", accounts[1], "--reason", " ")[1]
