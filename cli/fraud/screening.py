@@ -11,13 +11,13 @@ import msgspec
 import typer
 
 from tallystick.cli.command_groups import command_group
+from tallystick.cli.fraud.blocked_amounts import blocked_amount_to_json, format_next_steps
 from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, query_books, read_opened_accounts
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.money import format_amount
 from tallystick.services.books.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_blocked_amounts,
@@ -391,52 +391,12 @@ def payments(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False)
         return await books.run_query(list_blocked_amounts, Viewer("screening", participant=bank_id))
 
     amounts = _run_for_bank(config, bank, read_blocked_amounts)
-    documents = list(map(_blocked_amount_to_json, amounts))
+    documents = list(map(blocked_amount_to_json, amounts))
     lines = []
     for amount, document in zip(amounts, documents, strict=True):
         lines.append("{step:8}{amount} {asset} on account {account}".format_map(document))
-        lines += [f"        {line}" for line in _format_next_steps(amount)]
+        lines += [f"        {line}" for line in format_next_steps(amount)]
     print_result(as_json, {"payments": documents}, *(lines or ["No amount is blocked by a hit."]))
-
-
-def _format_next_steps(blocked: BlockedAmount) -> list[str]:
-    commands = _build_next_step_commands(blocked)
-    if blocked.hit:
-        return [
-            commands.get(
-                blocked.step, "Clear or confirm the hit in its case, or with `tallystick hits`."
-            )
-        ]
-    return [
-        "No case has this hit, for example after a restore. Review the payee, then run one of:",
-        *commands.values(),
-    ]
-
-
-def _build_next_step_commands(blocked: BlockedAmount) -> dict[str, str]:
-    """Return the commands that release and seize a blocked amount."""
-    restriction = blocked.restriction
-    account = blocked.account.hex()
-    asset = blocked.asset
-    amount = format_amount(blocked.amount_minor, asset.exponent)
-    reference_option = f"--reference {restriction.reference.hex()}"
-    return {
-        "release": f"tallystick controls lift {account} --only block {reference_option}",
-        "seize": f"tallystick controls seize {account} {amount} {asset.code} {reference_option} "
-        "--to BLOCKED_ACCOUNT --cosigner REVIEWER --approvals seizure.json",
-    }
-
-
-def _blocked_amount_to_json(blocked: BlockedAmount) -> dict[str, str]:
-    restriction, asset = blocked.restriction, blocked.asset
-    return {
-        "step": blocked.step,
-        "amount": format_amount(blocked.amount_minor, asset.exponent),
-        "asset": asset.code,
-        "account": blocked.account.hex(),
-        "reference": restriction.reference.hex(),
-        "command": _build_next_step_commands(blocked).get(blocked.step, ""),
-    }
 
 
 @screening_app.command("evaluate")
