@@ -129,8 +129,7 @@ async def settle_at_every_bank(workload):
 async def settle_with_id_lookup(network, bank):
     """Issue under a chosen id through one validator, whose relayed lookup outlasts `answer_s`."""
     file = network.folder / "own.json"
-    servers = {"endpoints": [network.entry("bank-a")], "books": []}  # no books service runs
-    file.write_text(json.dumps(network.document | servers))
+    file.write_text(json.dumps(network.document | {"endpoints": [network.entry("bank-a")]}))
     signer, timeouts = load_root_signer(network, bank), Timeouts(answer_s=1.1)
     async with Wallet(file, signer, token=network.token(bank), timeouts=timeouts) as wallet:
         outcome = await wallet.issue(wallet.account, "1", "USD", id="slow", valid_for_s=600)

@@ -231,17 +231,8 @@ class UsedIds:
         """Ask the validators once about at most `IDS_MAX` ids, and return their responses."""
         lookup = BulkLookup(self._endpoints, self._checker, account, ids, self._now_ms())
         lookup.accepts_pruned = accepts_pruned
-        lookup.needs_signatures = self._needs_second_source()
         await lookup.run()
         return lookup
-
-    def _needs_second_source(self) -> bool:
-        """Return whether the books must confirm what the listed validators report on their own.
-
-        All of fewer than f+1 can be faulty, and can pretend that the others do not respond.
-        """
-        has_books = self.has_own_history or self._books.known
-        return has_books and needs_relay(self._endpoints, self._checker)
 
     async def _retry(self, look_up: Callable[[], Awaitable[T]], timeout_s: float | None) -> T:
         """Repeat a lookup, with growing pauses, while too few servers respond."""
@@ -322,9 +313,9 @@ class UsedIds:
         self, lookup: ValidatorLookup, account: AccountId, id_: PaymentId
     ) -> ReceiptOutcome | NoOutcome:
         """Conclude a lookup in which no node had a receipt."""
-        if lookup.has_unused_quorum and not self._needs_second_source():
+        if lookup.has_unused_quorum:
             return NoOutcome(Word.MEMBERS)
-        if lookup.pruned or lookup.has_unused_quorum:
+        if lookup.pruned:
             return await self._look_up_pruned(lookup, account, id_)
         if not lookup.is_denied:
             raise Unreachable(lookup.last_failure or "too few validators responded")

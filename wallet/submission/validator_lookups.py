@@ -204,8 +204,6 @@ class BulkLookup(ValidatorLookup):
         self._remembered_ids: set[str] = set()
         """Those that a node with an id history reports, with or without a signature."""
         self.accepts_pruned = False
-        self.needs_signatures = False
-        """Whether only f+1 signed statements show that the validators' ids are complete."""
         # Unless 2f+1 are listed, f faulty validators can leave too few.
         listed_count = self._quorum.count_validators(endpoints.primary_pins)
         self._asks_for_relay = listed_count <= 2 * checker.members.faults
@@ -258,10 +256,9 @@ class BulkLookup(ValidatorLookup):
         self.used_ids.update(response.used)
         if response.from_height:
             self._remembered_ids.update(response.used)
-        is_complete = response.complete and not self.needs_signatures
-        if is_complete or self.accepts_pruned:
+        if response.complete or self.accepts_pruned:
             self._unused_keys.add(http_response.key)
-            self.pruned |= not is_complete
+            self.pruned |= not response.complete
 
 
 class _PrunedProblem(msgspec.Struct, frozen=True):

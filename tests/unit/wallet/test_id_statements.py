@@ -134,7 +134,7 @@ async def test_use_is_not_ignored_if_validators_cannot_sign(validators):
 
 
 @pytest.mark.parametrize("signer_count", [0, 1, 2])
-async def test_only_listed_validator_is_not_trusted_alone(validators, monkeypatch, signer_count):
+async def test_only_listed_validator_needs_no_books(validators, monkeypatch, signer_count):
     validators.wallet = wallet = await validators.cluster.start(settle_all, patience=LONG_TIMEOUTS)
     validators.cluster.nodes.reverse()
     monkeypatch.setattr(BooksClient, "known", True)
@@ -143,12 +143,8 @@ async def test_only_listed_validator_is_not_trusted_alone(validators, monkeypatc
     validators.forge_first_response = lambda query, _: [
         validators.sign(query, signer, 2, ()) for signer in signers
     ]
-    if signer_count > wallet.checker.members.faults:
-        assert await validators.look_up() == NoOutcome(Word.MEMBERS)
-    else:
-        with pytest.raises(Unreachable, match="books service lookup failed"):
-            await validators.look_up()
-        assert (await wallet.used_ids.find_candidates(wallet.account, [ID]))[0] == {ID}
+    assert await validators.look_up() == NoOutcome(Word.MEMBERS)
+    assert await wallet.used_ids.find_candidates(wallet.account, [ID]) == (set(), True)
 
 
 async def test_pruned_return_from_another_account_stops_a_refund(validators, monkeypatch):
