@@ -18,7 +18,7 @@ from rich.table import Table
 from benches.measurement import run_network
 from benches.runner import BenchParser, Result, build_figure_table, log_progress, run_and_report
 from localnet.bulk_client import NodeClient, submit_until_final
-from localnet.network import LocalNetwork, ScriptError
+from localnet.network import LocalNetwork, ScriptError, wait_until
 from localnet.payers import PaymentClients
 from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.network.proofs.receipts import Status
@@ -39,6 +39,7 @@ from tallystick.wallet.transport.network_file import NetworkFile
 
 BLOCK_IDS: Final = 200
 RANGE_BLOCKS: Final = 50
+LOAD_S_MAX: Final = 3_600
 WORKLOADS: Final = {"single": (200, 1), "bulk": (8, 2_000), "payment": (8, 200)}
 """The requests per round, and the ids per request."""
 ROWS: Final = (
@@ -85,8 +86,14 @@ class LoadedValidator:
         self.payers = PaymentClients(network)
         self.cpu_s = dict.fromkeys(WORKLOADS, 0.0)
 
-    async def wait_for_compactions(self) -> None:
-        """Wait until LevelDB has caught up with the fill, which is far faster than real pruning."""
+    async def wait_until_idle(self) -> None:
+        """Wait until the Bloom filter is loaded, and LevelDB has caught up with the fill, which is
+        far faster than real pruning.
+        """
+        log = self.network.running[self.name].log
+        await asyncio.to_thread(
+            wait_until, lambda: "id filter loaded" in log.read_text(), "no filter", LOAD_S_MAX
+        )
         earlier_s = -1.0
         while (cpu_s := self.network.cpu_s(self.name)) - earlier_s > 0.05:
             earlier_s = cpu_s
@@ -112,9 +119,9 @@ async def compare_validators(networks: list[LocalNetwork], stored_id: bytes, rou
             await stack.enter_async_context(validator.wallet)
             await stack.enter_async_context(validator.client)
             await validator.payers.open()
+            await validator.wait_until_idle()
             for workload in WORKLOADS:  # warm up
                 await validator.run_workload(workload)
-            await validator.wait_for_compactions()
         if not (await filled.wallet.used_ids.find_candidates(filled.account, [stored_id]))[0]:
             raise ScriptError("the validator does not use its id history")
         for workload in WORKLOADS:

@@ -71,6 +71,7 @@ class IdKeeper:
         self._retention_ms = retention_ms
         self._epochs = Epochs(ledger.genesis, check_vote)
         self._known_epoch = 0
+        self._is_filter_loading = True
         self._archived_blocks: ArchivedBlocks | None = None
         """The archive's index, while a gap is being filled."""
         self._serving_lock = asyncio.Lock()
@@ -118,7 +119,11 @@ class IdKeeper:
         span = store.find_span(self._ledger.first - 1)
         if span.first == 1 or span.since_ms < cutoff_ms:
             self._archived_blocks = None
-            return await asyncio.to_thread(store.load_filter_keys)
+            was_loading = self._is_filter_loading
+            self._is_filter_loading = await asyncio.to_thread(store.load_filter_keys)
+            if was_loading and not self._is_filter_loading:
+                _log.info("id filter loaded")
+            return self._is_filter_loading
         first = 1 + max((lower.last for lower in store.spans if lower.last < span.first), default=0)
         query = RangeQuery(first, span.first - 1)
         self._learn_epochs()
