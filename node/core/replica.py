@@ -128,6 +128,7 @@ class Replica:
             step.merge_postponed_writes()
             token = self._token = self._token + 1
             self._store.stage(step.pairs)
+            step.durable.started_ms = now_ms
             self._after_sync_work[token] = step.durable
             self.stall_times.on_write_started(now_ms)
         self._quiet_until_ms = self._next_wake_ms()
@@ -302,6 +303,8 @@ class Replica:
     def _on_persisted(self, token: int, now_ms: int) -> bool:
         durable = self._after_sync_work.pop(token)
         self.stall_times.on_write_durable(now_ms, bool(self._after_sync_work))
+        if durable.own:
+            self.leader_monitor.record_vote_time(now_ms - durable.started_ms)
         for ids in durable.received:
             self._batches.on_received(ids, self._step)
         had_effects = [
@@ -327,7 +330,8 @@ class Replica:
                 return self._drive_engine(engine_api.MessageReceived(peer, payload), now_ms)
             elif channel is Channel.BODIES and is_round_trip_message(payload):
                 quorum = self.ledger.members.quorum
-                self.round_trips.on_message(peer, payload, quorum, now_ms, self._step)
+                if self.round_trips.on_message(peer, payload, quorum, now_ms, self._step):
+                    self.leader_monitor.on_probe(peer, self._step)
                 self._report_delay(now_ms)
             elif channel is Channel.BODIES:
                 missing_bodies = self.proposal_validator.missing_bodies
@@ -448,8 +452,8 @@ class Replica:
         """Apply a block that votes have finalized. Return a censorship event for the engine if the
         leader has skipped pending payments too often.
         """
-        bodies = self.ledger.layers[block_hash].bodies
-        served = self.censorship_detector.find_served_banks(bodies)
+        layer = self.ledger.layers[block_hash]
+        served = self.censorship_detector.find_served_banks(layer.bodies, layer.changes.work)
         self._on_blocks_final([self.ledger.apply(block_hash, certificate)], now_ms, voted=True)
         if served is None:
             return None
@@ -458,8 +462,11 @@ class Replica:
     def _on_blocks_final(self, layers: list[Layer], now_ms: int, *, voted: bool) -> None:
         for layer in layers:
             self.clock.on_block_final(layer.header.time_ms, now_ms, voted=voted)
+            self.leader_monitor.waiting_times.on_block_final(
+                layer.bodies, layer.changes.transaction_work
+            )
             self.intake.on_final(layer, self._step)
-            self.leader_monitor.on_block_final(layer, now_ms)
+            self.leader_monitor.restart_reminder(now_ms)
             self.reader.cache_block(layer)
             self._step.trace("block-final", height=layer.header.height, **layer.count_outcomes())
         self.checkpoints.on_blocks_final(layers, self._step)

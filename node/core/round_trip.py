@@ -88,6 +88,11 @@ class RoundTripMeter:
         round_trip_ms = max((sample.round_trip_ms for sample in self._samples), default=0)
         return ROUND_TRIPS_PER_BLOCK * round_trip_ms
 
+    @property
+    def silent_peers(self) -> set[NodeId]:
+        """The connected validators that are not known to support probes."""
+        return set(self.peers.members) - self._supporting_peers
+
     def on_peer_connected(self, peer: NodeId) -> None:
         self._supporting_peers.discard(peer)  # it may have been downgraded
 
@@ -102,11 +107,11 @@ class RoundTripMeter:
 
     def on_message(
         self, sender: NodeId, payload: bytes, quorum: int, now_ms: int, step: Step
-    ) -> None:
-        """Answer a probe, or count a reply. Raises `Refused` if the payload cannot be decoded."""
+    ) -> bool:
+        """Count a reply, or answer a probe and return True. Raises `Refused` on a bad payload."""
         message = BODY_MESSAGE.decode(payload)
         if not isinstance(message, Held):
-            return
+            return False
         self._supporting_peers.add(sender)
         for sample in self._samples:
             sample.silent_peers.discard(sender)
@@ -115,14 +120,15 @@ class RoundTripMeter:
         if kind == _PROBE and now_ms >= self._next_reply_ms.get(sender, 0):
             self._next_reply_ms[sender] = now_ms + REPLY_INTERVAL_MS_MIN
             step.send_after_sync(Channel.BODIES, _encode_message(_REPLY + number), sender)
-        elif kind == _REPLY and sent_ms in self._responders:
+            return True
+        if kind == _REPLY and sent_ms in self._responders:
             delays_ms = self._responders[sent_ms]
             delays_ms.setdefault(sender, min(now_ms - sent_ms, ROUND_TRIP_MS_MAX))
             if len(delays_ms) + 1 >= quorum:
-                silent_peers = set(self.peers.members) - self._supporting_peers
-                self._samples.append(_Sample(sorted(delays_ms.values()), silent_peers))
+                self._samples.append(_Sample(sorted(delays_ms.values()), self.silent_peers))
                 self._sampled_ms = now_ms
                 self._forget_probes(sent_ms)
+        return False
 
     def _forget_probes(self, until_ms: int) -> None:
         self._responders = {

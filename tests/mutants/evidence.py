@@ -258,7 +258,7 @@ def later_payments_count_as_service(patch: pytest.MonkeyPatch) -> None:
     """Count a bank's later payments as service, so that its oldest payment can wait forever
     (P28).
     """
-    patch.setattr(waiting_time, "PEER_PENDING_MAX", 10**9)
+    patch.setattr(waiting_time, "ANNOUNCEMENT_ROUNDS", 10**9)
 
 
 @mutant(

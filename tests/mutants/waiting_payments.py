@@ -9,7 +9,7 @@ from tallystick.node.core.round_trip import RoundTripMeter
 from tallystick.node.core.sync.catch_up import CatchUp
 from tests.mutants.killers import make_seed_killer, make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
-from tests.sim import test_latency
+from tests.sim import test_backlogs, test_latency
 
 
 @mutant(make_test_killer(test_latency.test_leader_that_hides_behind_junk_is_replaced))
@@ -83,6 +83,18 @@ def lone_validator_is_left_behind(patch):
 def rejoins_are_not_limited(patch):
     """Change the leader whenever one validator claims to have left."""
     patch.setattr(rejoin, "VIEW_AGE_MS_MIN", 0)
+
+
+@mutant(make_test_killer(test_backlogs.test_slow_machines_keep_their_leader_under_saturation))
+def rounds_ignore_execution(patch):
+    """Demand the same pace of slow machines, so that saturation deposes honest leaders."""
+    patch.setattr(LeaderMonitor, "record_vote_time", lambda *_: None)
+
+
+@mutant(make_test_killer(test_backlogs.test_long_hidden_backlog_does_not_depose_the_leader))
+def backlog_is_not_announced(patch):
+    """Let followers take a hidden backlog for transactions that overtake theirs."""
+    patch.setattr(LeaderMonitor, "on_probe", lambda *_: None)
 
 
 @mutant(make_seed_killer(800_197))

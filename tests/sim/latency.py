@@ -10,9 +10,9 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue
 from tallystick.node.core.events import Wait
 from tallystick.node.core.mempool import pool, resending
-from tallystick.node.core.proposals import leader_monitor, waiting_time
+from tallystick.node.core.proposals import leader_monitor
 from tests.sim.checkers import require
-from tests.sim.plan import BANKS
+from tests.sim.previous_release import downgrade
 from tests.sim.strategists import Strategist
 from tests.sim.workload import Workload
 from tests.sim.world import World
@@ -26,7 +26,6 @@ SIZE_LIMITS = (
     (pool, "OWN_WAITING_MAX"),
     (pool, "BANK_WAITING_MAX"),
     (pool, "PEER_PENDING_MAX"),
-    (waiting_time, "PEER_PENDING_MAX"),
     (resending, "RESEND_TRANSACTIONS_MAX"),
     (resending, "RESEND_COUNT"),
     (leader_monitor, "RESEND_COUNT"),
@@ -69,7 +68,14 @@ class LatencyDriver:
         if delay_ms := plan.link_ms + plan.disk_ms:
             # A payment may just miss the blocks that end a pause.
             world.waiting.wait_ms_max = self._compute_pause_ms_max() + 10 * delay_ms
+        if plan.is_overloaded:
+            world.waiting.wait_ms_max = 120_000
         world.start_all()
+        for host in world.hosts:
+            if host.node in plan.previous_release:
+                downgrade(host.core)
+            if plan.execution_ms:
+                self._slow_down_execution(host)
         world.schedule(10, self._fund_banks)
         world.schedule(1_000, self._submit_payments)
         world.run(WARM_UP_MS)
@@ -82,6 +88,17 @@ class LatencyDriver:
         self.report = self._build_report()
         self._check_bounds(self.report)
         world.on_trace = None
+
+    def _slow_down_execution(self, host):
+        world, execute = self.world, host.core.ledger.execute
+        block_ms = self.plan.execution_ms * (2 if host.node == 0 else 1)
+
+        def execute_slowly(*arguments):
+            layer, size = execute(*arguments), world.plan.parameters.block_transactions_max
+            world.pause(host.name, block_ms * len(layer.bodies) // size)
+            return layer
+
+        host.core.ledger.execute = execute_slowly
 
     def _compute_pause_ms_max(self):
         delay_ms = self.plan.link_ms + self.plan.disk_ms
@@ -112,7 +129,8 @@ class LatencyDriver:
         if submitted_ms >= world.plan.chaos_ms:
             return
         count = int((submitted_ms - 1_000) / self.plan.payment_every_ms) + 1 - self._submitted_count
-        payer = clients.payers[clients.rng.randrange(1 if self.plan.strategy else 0, BANKS)]
+        first_payer = self.plan.first_payer if self.plan.strategy else 0
+        payer = clients.payers[clients.rng.randrange(first_payer, self.plan.bank_count)]
         drafts = [clients.draft_transfer(payer, amount_minor=1) for _ in range(count)]
         raws = tuple(clients.purse.sign(draft, payer.key) for draft in drafts)
         self._submitted_count += count
@@ -165,6 +183,6 @@ class LatencyDriver:
             require(is_justified, "I14", f"the honest leader of view {view} was deposed")
         if self.plan.gap_ms:
             require(report.views == last_view, "I14", "a validator still waits in a later view")
-        elif hostile and hostile.keys().isdisjoint(leaders):
+        elif hostile and hostile.keys().isdisjoint(leaders) and not self.plan.is_overloaded:
             ratio = report.median_ratio
             require(ratio <= 2, "I14", f"followers multiplied the median latency by {ratio:.2f}")

@@ -45,6 +45,10 @@ class Strategy:
     floods_after_block: bool = False
     """Whether a flood waits for the next final block, which restarts the view timers."""
     orders_flood: bool = True
+    buried_count: int = 0
+    """This many of bank 1's oldest transactions are never proposed."""
+    fills_blocks: bool = False
+    """Whether the banks take turns to fill each block, whatever `serve_percent` says."""
 
 
 CHOICES = {
@@ -80,10 +84,33 @@ class LatencyPlan:
     """The average duration of a synced write after the warm-up."""
     gap_ms: int = 0
     """For how long one follower's links are silent after the warm-up."""
+    bank_count: int = 3
+    first_payer: int = 1
+    """Under a strategy, the banks before this one collude and make no ordinary payments."""
+    execution_ms: int = 0
+    """How long a validator takes to execute a full block. The first leader takes twice as long."""
+    is_overloaded: bool = False
+    """Whether the load exceeds half of the capacity, so that payments may wait for two minutes."""
+    previous_release: tuple[int, ...] = ()
+    """The validators that behave like release 0.4.0."""
 
 
 def draw_strategy(rng: Random) -> Strategy:
     return Strategy(**{name: rng.choice(values) for name, values in CHOICES.items()})
+
+
+def draw_backlog(rng: Random, is_leader_malicious: bool) -> LatencyPlan:
+    """Draw many busy banks, under a leader that reorders full blocks or followers that flood."""
+    plan = LatencyPlan(compute_half_load_interval_ms(100, SCALE), SCALE)
+    plan = replace(plan, bank_count=rng.choice((3, 8, 20)), entry_count=rng.choice((1, 7, 7)))
+    strategy = replace(draw_strategy(rng), victims=(1,), serve_every=1, fills_blocks=True)
+    if is_leader_malicious:
+        order = {"pace_ms": rng.randint(100, 500), "buried_count": rng.choice((0, 1, 10))}
+        return replace(plan, strategy=replace(strategy, **order))
+    flood = {"flood": "valid", "flood_percent": 150, "flood_every_ms": 1_000}
+    strategy = replace(strategy, demand="view change", flood_to="each in turn", **flood)
+    execution_ms = rng.choice((0, 50, 100))
+    return replace(plan, strategy=strategy, execution_ms=execution_ms, is_overloaded=True)
 
 
 def mutate_strategy(strategy: Strategy, rng: Random) -> Strategy:

@@ -29,6 +29,7 @@ from tests.sim.latency_plan import (
     STRATEGIST,
     LatencyPlan,
     compute_half_load_interval_ms,
+    draw_backlog,
     draw_strategy,
 )
 from tests.sim.maintenance_plan import MaintenancePlan
@@ -88,6 +89,9 @@ LATENCY_SEEDS = range(800_000, 900_000)
 """The seeds, for both engines, that measure payments under malicious strategies, slow links, slow
 disks or a network gap (separate random stream).
 """
+
+BACKLOGS_FROM = 850_000
+"""From here on, those of PBFT have many busy banks, hidden backlogs and slow execution."""
 
 FORGERY_SEEDS = range(900_000, 1_000_000)
 """The PBFT seeds in which f of four or seven validators alter fields of messages and then go silent
@@ -287,6 +291,10 @@ class Plan:
         return tuple(node for change in self.changes for node in change.ids)
 
     @property
+    def bank_count(self) -> int:
+        return self.latency.bank_count if self.latency else BANKS
+
+    @property
     def faults_max(self) -> int:
         """The number of faulty validators tolerated: Byzantine under PBFT, crashed under Raft."""
         return (
@@ -361,6 +369,9 @@ def _draw_latency_plan(seed: int, engine: Engine) -> Plan:
     rng = Random(f"plan/latency/{engine}/{seed}")
     members = rng.choice((4, 4, 4, 7) if engine == "pbft" else (3, 3, 4, 5))
     build = partial(build_latency_plan, seed=seed, engine=engine, members=members)
+    if engine == "pbft" and seed >= BACKLOGS_FROM:
+        malicious = ((0, 1), (3, 5))[seed % 2][: max_byzantine_faults(members)]
+        return build(draw_backlog(rng, 0 in malicious), malicious=malicious, load_ms=26_000)
     if engine == "raft" or seed % 5 == 4:
         slow_ms = rng.choice((rng.randint(200, 1_500), rng.randint(200, 4_000), 4_000))
         slow_ms = rng.randint(4_001, 10_000) if rng.random() < 0.15 else slow_ms

@@ -5,6 +5,7 @@ validators' views and timeouts, which they read directly.
 """
 
 from dataclasses import replace
+from itertools import chain, zip_longest
 
 from tallystick.consensus.pbft.messages import MESSAGE, NewView, StatusReport, ViewChange, Vote
 from tallystick.network.wire.frames import Channel, pack
@@ -52,10 +53,11 @@ class Strategist:
     def select_for_block(self, transactions_max, _work_max):
         strategy, now_ms, pool = self.strategy, self.world.now_ms, self.core.pool
         self.block_count += 1
-        served, padding = [], []
+        served, padding, turns = [], [], []
         for bank, queue in pool._build_bank_queues().items():
-            bodies = [pending.body for pending in queue]
+            bodies = [pending.body for pending in queue[strategy.buried_count * (bank == 1) :]]
             if bank not in strategy.victims:
+                turns.append(bodies)
                 padding += bodies if strategy.orders_flood or bank not in (0, UNKNOWN_BANK) else []
                 continue
             ripe = [
@@ -63,8 +65,11 @@ class Strategist:
                 for body in (bodies[::-1] if strategy.newest_first else bodies)
                 if now_ms >= self.first_seen_ms.setdefault(body.body_id, now_ms) + strategy.hold_ms
             ]
+            turns.append(ripe)
             if self.block_count % strategy.serve_every == 0:
                 served += ripe[: max(1, transactions_max * strategy.serve_percent // 100)]
+        if strategy.fills_blocks:
+            served, padding = list(filter(None, chain(*zip_longest(*turns)))), []
         selected = (served + padding)[:transactions_max]
         pool.mark_proposed([body.body_id for body in selected])
         return selected
@@ -108,6 +113,7 @@ class Strategist:
             "leader": [leader],
             "followers": followers,
             "one follower": followers[:1],
+            "each in turn": [self.honest[world.now_ms // 1_000 % len(self.honest)]],
         }[strategy.flood_to]
         size = max(1, world.plan.parameters.block_transactions_max * strategy.flood_percent // 100)
         size = min(size, FLOOD_TRANSACTIONS_MAX - self.flood_count)

@@ -72,7 +72,7 @@ def build_genesis(plan: Plan, keys: VoteKeys) -> Genesis:
             1,
             bytes([bank]) * 16,
         )
-        for bank in range(BANKS)
+        for bank in range(plan.bank_count)
     )
     codes = sorted(("EUR", "USD", *(SCARCE_ASSETS if plan.seed >= BUSY_FROM else ())))
     assets = tuple(AssetEntry(code, 2, ParticipantId(0), SUPPLY_CAP_MINOR) for code in codes)
@@ -157,7 +157,7 @@ class Workload:
     _count: int = 0
 
     def __post_init__(self) -> None:
-        for bank in range(BANKS):
+        for bank in range(self.plan.bank_count):
             account = account_id(self.purse.chain, ParticipantId(bank), 0)
             self.payers.append(Payer(account, bank, bank))
 

@@ -15,6 +15,7 @@ from operator import attrgetter
 
 from msgspec import Struct
 
+from tallystick.contracts.execution_cost import work_of
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.contracts.state_machine import allowed_transaction_types
 from tallystick.network.wire.bounds import TIME_MS_MAX
@@ -22,7 +23,7 @@ from tallystick.network.wire.ids import BodyId, NodeId
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.block_selection import select_round_robin
-from tallystick.node.core.mempool.work_shares import WorkShares, is_shared_by_work
+from tallystick.node.core.mempool.work_shares import WorkShares
 
 OWN_WAITING_MAX = 1_500
 """Maximum number of non-final transactions from this node's own clients, including those being
@@ -122,16 +123,15 @@ class Mempool:
     """A lower bound on the deadlines of all pending transactions."""
     _bank_transaction: PendingTransaction | None = None
     _only_junk_up_to: int = 0
-    _turns: dict[int, int] = field(default_factory=dict)
-    """While blocks run out of budget, the order in which banks were last served."""
-    _last_fitted_count: int = 0
-    """The number of transactions in this node's last block if it ran out of budget, else 0."""
     _block_limits: tuple[int, int] = (0, 0)
     """The arguments of the last `select_for_block`."""
     _work_shares: WorkShares | None = None
 
     def __len__(self) -> int:
         return len(self._transactions)
+
+    def __iter__(self) -> Iterator[BodyId]:
+        return iter(self._transactions)
 
     def __contains__(self, body_id: object) -> bool:
         return body_id in self._transactions
@@ -306,6 +306,14 @@ class Mempool:
             pending.bank = self.look_up_bank(pending.body)
         return pending.bank
 
+    def list_banks(self, bodies: Iterable[CheckedBody]) -> list[int]:
+        """Return the bank of each transaction, whether or not it is pending."""
+        get = self._transactions.get
+        return [
+            self.bank(pending) if (pending := get(body.body_id)) else self.look_up_bank(body)
+            for body in bodies
+        ]
+
     def list_for_accounts(self, accounts: Container[bytes]) -> list[PendingTransaction]:
         """Return the pending transactions of these accounts."""
         return [
@@ -347,10 +355,8 @@ class Mempool:
             for bank, queue in self._build_bank_queues().items()
         }
         self._block_limits = transactions_max, work_max
-        if self._last_fitted_count:
-            # The last block ran out of budget, so start with the least recently served banks.
-            queues = dict(sorted(queues.items(), key=lambda entry: self._turns.get(entry[0], 0)))
-            transactions_max = min(transactions_max, max(2 * self._last_fitted_count, len(queues)))
+        if self._work_shares is None and len(queues) > transactions_max:
+            self._work_shares = WorkShares(UNKNOWN_BANK, *self._block_limits)
         if self._work_shares is not None:
             selected = self._work_shares.select(queues)
         else:
@@ -366,37 +372,24 @@ class Mempool:
     ) -> None:
         """Take back the selected transactions that a new block's budget did not cover.
 
-        The next block then starts with the banks that have waited longest for a turn. Otherwise a
-        bank whose transactions each use a whole budget would go first for as long as its are the
-        oldest. `transaction_work` is the metered work of each included transaction.
+        Once work and not the count has ended a block, banks share the next ones by work.
+        `transaction_work` is the metered work of each included transaction, or empty.
         """
-        if transaction_work:
-            self._record_work(included, left_out, transaction_work)
-        self._last_fitted_count = len(included) if left_out else 0
-        if not left_out:
-            self._turns.clear()
-            return
-        turn = max(self._turns.values(), default=0) + 1
-        self._turns |= {self.bank(self._transactions[body.body_id]): turn for body in included}
-        proposable_ids = self._proposable.keys() | {body.body_id for body in left_out}
-        self._proposable = {
-            body_id: pending
-            for body_id, pending in self._transactions.items()
-            if body_id in proposable_ids
-        }
-
-    def _record_work(
-        self, included: Sequence[CheckedBody], left_out: Sequence[CheckedBody], work: Sequence[int]
-    ) -> None:
-        transactions_max, work_max = self._block_limits
-        if not (left_out or self._proposable):
+        if left_out:
+            proposable_ids = self._proposable.keys() | {body.body_id for body in left_out}
+            self._proposable = {
+                body_id: pending
+                for body_id, pending in self._transactions.items()
+                if body_id in proposable_ids
+            }
+        if not self._proposable:
             self._work_shares = None
-        elif left_out and self._work_shares is None and is_shared_by_work(work_max):
-            self._work_shares = WorkShares(UNKNOWN_BANK, transactions_max, work_max)
+        elif self._work_shares is None and 0 < len(included) < self._block_limits[0]:
+            self._work_shares = WorkShares(UNKNOWN_BANK, *self._block_limits)
         if self._work_shares is not None:
-            banks = [self.bank(self._transactions[body.body_id]) for body in (*included, *left_out)]
-            waiting_banks = dict.fromkeys([*banks[len(included) :], *self._build_bank_queues()])
-            self._work_shares.record_block(zip(banks, included, work, strict=False), waiting_banks)
+            work = transaction_work or [work_of(body.transaction) for body in included]
+            executed = zip(self.list_banks(included), included, work, strict=True)
+            self._work_shares.record_block(executed, self._build_bank_queues())
 
     def _build_bank_queues(self) -> dict[int, list[PendingTransaction]]:
         """Return each bank's unproposed transactions, oldest first. Banks are ordered by their

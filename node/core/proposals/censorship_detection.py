@@ -3,7 +3,7 @@ replaced.
 
 A bank's oldest pending transaction is overdue once it has been sent to the current leader twice.
 After that, a final block is unfair to the bank if it contains none of the bank's transactions. An
-honest leader includes something from every bank. This count replaces a censor quickly under load,
+honest leader serves every bank within twelve blocks. This count replaces a censor quickly,
 and `node.core.proposals.waiting_time` covers a leader that is slow or serves a bank too little.
 
 The engine performs the view change. Under Raft, leaders are trusted not to censor, and nothing is
@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 from tallystick.consensus.engine_api import CensorshipDetected, Engine
 from tallystick.contracts.execution_cost import work_of
+from tallystick.network.wire.bounds import BLOCK_WORK_MAX
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.ids import BodyId
 from tallystick.node.core.events import CheckedBody
@@ -48,6 +49,10 @@ class CensorshipDetector:
     cannot unseat the leader by withholding a transaction from it alone.
     """
     _unfair_counts: dict[int, int] = field(default_factory=dict)
+    _costly_banks: set[int] = field(default_factory=set)
+    """The banks that have spent the last of a block's budget since none was skipped. Each may take
+    one more block from an honest leader.
+    """
 
     @classmethod
     def from_parameters(cls, pool: Mempool, parameters: Parameters) -> "CensorshipDetector":
@@ -57,13 +62,14 @@ class CensorshipDetector:
         """Reset the counts for a new leader."""
         self._resends = ()
         self._unfair_counts.clear()
+        self._costly_banks.clear()
 
     def record_resend(self, coverage: ResendCoverage) -> None:
         """Record which transactions were sent to the leader. Called about once per second."""
         self._resends = (*self._resends, coverage)[-2:]
 
-    def find_served_banks(self, bodies: Sequence[CheckedBody]) -> set[int] | None:
-        """Return the banks that have transactions in a block.
+    def find_served_banks(self, bodies: Sequence[CheckedBody], work: int = 0) -> set[int] | None:
+        """Return the banks that have transactions in a block, whose metered work is `work`.
 
         Call this before the transactions leave the mempool. Return None if nothing is overdue, in
         which case a block costs only one comparison.
@@ -71,8 +77,10 @@ class CensorshipDetector:
         oldest = self.pool.oldest_arrival_number
         if len(self._resends) < 2 or any(oldest > resend.up_to for resend in self._resends):
             return None
-        entries = [self.pool.get(body.body_id) for body in bodies]
-        return {self.pool.bank(entry) for entry in entries if entry is not None}
+        banks = self.pool.list_banks(bodies)
+        if work >= min(self.work_max, BLOCK_WORK_MAX):
+            self._costly_banks.update(banks[-1:])
+        return set(banks)
 
     def _oldest_transactions_cost(self, heads: dict[int, tuple[BodyId, int]]) -> int:
         """Return the total execution cost of each bank's oldest transaction."""
@@ -105,4 +113,7 @@ class CensorshipDetector:
             if bank != UNKNOWN_BANK
             and all(resend.includes(bank, arrival_number) for resend in self._resends)
         }
-        return min((bank for bank in counts if counts[bank] >= UNFAIR_BLOCKS_MAX), default=None)
+        if not any(counts.values()):
+            self._costly_banks.clear()
+        count_max = UNFAIR_BLOCKS_MAX + len(self._costly_banks)
+        return min((bank for bank in counts if counts[bank] >= count_max), default=None)

@@ -10,12 +10,13 @@ from typing import Final
 from tallystick.consensus.engine_api import CensorshipDetected, Engine, EngineStatus
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.effect_collector import Step
-from tallystick.node.core.ledger.speculative_state import Layer
-from tallystick.node.core.mempool.batch_forwarder import RESEND_COUNT
+from tallystick.node.core.mempool.batch_forwarder import RESEND_COUNT, RESEND_MS
 from tallystick.node.core.mempool.intake import Intake
 from tallystick.node.core.mempool.resending import (
     ResendCoverage,
+    announce_backlog,
     forward_transactions,
+    read_backlog,
     select_for_resend,
 )
 from tallystick.node.core.mempool.tx_origins import NO_ENTRY_NODE
@@ -26,6 +27,9 @@ from tallystick.node.core.round_trip import RoundTripMeter
 
 REMINDERS_PER_TIMEOUT: Final = 5
 """The leader is reminded after a fifth of the view timeout, which leaves time for its block."""
+
+VOTE_TIMES_PER_ROUND: Final = 6
+"""A round's load is up to three blocks, which the leader and then its followers execute."""
 
 
 class LeaderMonitor:
@@ -41,23 +45,33 @@ class LeaderMonitor:
         parameters = ledger.genesis.parameters
         self._timeout_ms = parameters.view_timeout_ms
         self.censorship_detector = CensorshipDetector.from_parameters(pool, parameters)
-        self._waiting_times = WaitingTimeMonitor(pool, parameters, ledger.members.faults)
+        self.waiting_times = WaitingTimeMonitor(pool, parameters)
         self.reminder_ms: int | None = None
         """When to send the leader a transaction that it has not proposed, or None."""
         self.certified_height = 0
         """The highest block that this node has had to fetch."""
         self._coverage = ResendCoverage(0)
-        self._round_started_ms = self._height_due = 0
+        self._round_started_ms = self._height_due = self._vote_time_ms = 0
 
     def on_view_entered(self, now_ms: int) -> None:
         self.censorship_detector.on_view_entered()
-        self._waiting_times.reset()
-        self.reminder_ms = None
-        self.schedule_reminder(now_ms)
+        self.waiting_times.reset()
+        self._intake.members.announcements.clear()
+        self.restart_reminder(now_ms)
 
-    def on_block_final(self, layer: Layer, now_ms: int) -> None:
-        changes = layer.changes
-        self._waiting_times.on_block_final(layer.bodies, changes.work, changes.transaction_work)
+    def record_vote_time(self, duration_ms: int) -> None:
+        """Record how long this node took to execute a block and store its vote. The longest time
+        stretches the round, so that slow machines are not taken for a slow leader.
+        """
+        self._vote_time_ms = max(self._vote_time_ms, duration_ms)
+
+    def on_probe(self, peer: NodeId, step: Step) -> None:
+        """As the leader, announce any backlog. Followers probe while their transactions wait."""
+        has_backlog = self._ledger.genesis.engine == "pbft" and self._pool.proposable_count
+        if has_backlog and self._engine.status().leader == self._pool.node_id:
+            announce_backlog(self._pool, len(self._ledger.members.ids), peer, step)
+
+    def restart_reminder(self, now_ms: int) -> None:
         self.reminder_ms = None
         self.schedule_reminder(now_ms)
 
@@ -91,10 +105,15 @@ class LeaderMonitor:
         is_voter = self._pool.node_id in self._ledger.members
         if (is_slow or queues) and is_voter and self._peers.members:
             self._round_trips.send_probe(now_ms, step)
-        if now_ms < self._round_started_ms + max(self._timeout_ms, block_time_ms):
+        # Four round trips: eight delays, of which a block takes three.
+        needed_ms = 4 * block_time_ms // 3 + VOTE_TIMES_PER_ROUND * self._vote_time_ms
+        round_ms = max(RESEND_MS, self._timeout_ms, needed_ms)
+        if now_ms < self._round_started_ms + round_ms:
             return None
-        self._round_started_ms = now_ms
-        if (bank := self._start_round(status, queues)) is not None:
+        # Anything beyond one tick means that this process was paused.
+        elapsed_ms = min(now_ms - self._round_started_ms, round_ms + RESEND_MS)
+        self._round_started_ms, self._vote_time_ms = now_ms, 0
+        if (bank := self._start_round(status, queues, 100 * elapsed_ms // round_ms)) is not None:
             return CensorshipDetected(status.view, bank)
         return self._intake.upgrades.detect_censorship(self._engine, self._peers.up)
 
@@ -116,9 +135,10 @@ class LeaderMonitor:
             self._intake.members.resend_upgrades(leader, step)
             self.censorship_detector.record_resend(self._coverage)
 
-    def _start_round(self, status: EngineStatus, queues: Queues) -> int | None:
+    def _start_round(self, status: EngineStatus, queues: Queues, length_percent: int) -> int | None:
         """Return a bank that has waited too long, or None. A node that is more than a round behind
-        does not know what is still pending.
+        does not know what is still pending. If more than f validators ignore probes, an honest one
+        runs release 0.4.0, which neither shares by work nor lets us measure the links.
         """
         ledger = self._ledger
         is_lagging = ledger.height < self._height_due
@@ -126,9 +146,12 @@ class LeaderMonitor:
         is_follower = status.active and status.leader != self._pool.node_id
         has_quorum = len(self._peers.members) + 1 >= ledger.members.quorum
         if ledger.genesis.engine != "pbft" or not is_follower or not has_quorum:
-            self._waiting_times.reset()
+            self.waiting_times.reset()
             return None
-        bank = self._waiting_times.start_round(
-            queues, self._coverage, self._round_trips.block_time_ms
-        )
+        announcement = self._intake.members.announcements.get(status.leader, b"")
+        announced_ids = read_backlog(announcement, len(ledger.members.ids))
+        bank = self.waiting_times.start_round(queues, self._coverage, announced_ids, length_percent)
+        if bank is not None and len(self._round_trips.silent_peers) > ledger.members.faults:
+            self.waiting_times.reset()
+            return None
         return None if is_lagging else bank

@@ -1,251 +1,167 @@
 """Detects a leader that lets payments wait although blocks keep becoming final.
 
-Time is divided into rounds, each long enough for an honest leader to finalize a block. A round is
-late for a bank if one of its transactions had been sent to the leader when the round began, and is
-still pending at its end. The leader is replaced once a transaction has waited through
-`LATE_ROUNDS_MAX` late rounds.
+A round is late for a bank if a transaction that was sent to the leader before it is still pending
+after it. The leader then had work throughout, so an honest one has met three rules:
 
-Overload is not the leader's fault, so each full block excuses one late round. Towards that, no
-other bank's transactions count for more than the waiting bank's own, and junk does not count. A
-leader therefore cannot fill blocks at a bank's expense. Once the bank's whole backlog could have
-been served, only its own transactions count, since only hidden ones can still be ahead.
+- Pace: it has finalized `ROUND_LOAD`, because a round is longer than that takes.
+- Share: it has given no other bank more than this one, except for one surprise per period.
+- Order: it has taken this bank's transactions oldest first. It announces its backlog, so we have
+  heard of all that are ahead, even of those that a malicious validator hides from us.
 
-A leader can also cause the overload, by proposing full blocks slowly. After twice as many rounds,
-it must therefore have used half of the network's capacity. A round in which it used clearly more is
-always excused, so that a hidden backlog is no worse for an honest leader than a visible one.
+Only the load that meets the last two rules counts towards the first. A shortfall adds to the
+leader's debt to the bank, and the leader is replaced once it owes `LATE_ROUNDS_MAX` rounds.
 """
 
-from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections import Counter, deque
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain, zip_longest
 from typing import Final
 
-from tallystick.contracts.execution_cost import transaction_budget, work_of
+from tallystick.contracts.execution_cost import work_of
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.core.events import CheckedBody
-from tallystick.node.core.mempool.pool import (
-    PEER_PENDING_MAX,
-    UNKNOWN_BANK,
-    Mempool,
-    PendingTransaction,
-)
-from tallystick.node.core.mempool.resending import ResendCoverage
-from tallystick.node.core.mempool.work_shares import is_shared_by_work
+from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool, PendingTransaction
+from tallystick.node.core.mempool.resending import SHORT_ID_BYTES, ResendCoverage
+from tallystick.node.core.mempool.work_shares import BUDGET, PERIOD_LOAD, compute_load
 
 LATE_ROUNDS_MAX: Final = 5
-"""With rounds of a second, a leader is replaced six to seven seconds after a payment arrived."""
+"""With rounds of a second, a leader is replaced six to eight seconds after a payment arrived."""
 
-FULL_BLOCK: Final = 1_000_000
-"""The load of a full block. Loads are integers in this scale."""
+ROUND_LOAD: Final = 2 * BUDGET
+"""What a late round must finalize: two blocks that are full by work, or three by count."""
 
-UTILIZATION_PERCENT_MIN: Final = 50
-"""The part of the network's capacity that a leader must use during a long wait."""
+ANNOUNCEMENT_ROUNDS: Final = 2
+"""How long the leader has to announce what is ahead of a transaction that we have sent."""
 
-SATURATED_PERCENT: Final = 60
-"""From this utilization on, a round is put down to overload."""
-
-BLOCK_TIME_PERCENT_MIN: Final = 60
-"""However fast the links are, a full block may take this part of the view timeout. By default, that
-is about twice what the leader and then its followers need to execute it.
-"""
-
-COSTLY_FACTOR: Final = 2
-"""A bank is costly in a block if its metered load exceeds this multiple of the declared one."""
+PERIOD_BLOCKS_MAX: Final = 2 * PERIOD_LOAD // BUDGET
+"""The most blocks of at least half a budget in a period."""
 
 Queues = Mapping[int, Sequence[PendingTransaction]]
 
 
-@dataclass(frozen=True, slots=True)
-class _LateRound:
-    """A round that was late for one bank."""
+@dataclass(slots=True)
+class _Usage:
+    """What each bank used of a block. Small blocks are merged, up to half a budget."""
 
-    coverage: ResendCoverage
-    backlog_count: int
-    """At most this many of the bank's transactions were pending when the round began."""
-    served_count: int
-    fair_load: int
-    own_load: int
-    """The bank's own part of `fair_load`."""
-    utilization_percent: int
-
-
-def _average_utilization(rounds: Sequence[_LateRound]) -> int:
-    return sum(late.utilization_percent for late in rounds) // len(rounds)
+    loads: Counter[int] = field(default_factory=Counter)
+    in_order: Counter[int] = field(default_factory=Counter)
+    """The part of each load that overtook no transaction of its own bank."""
+    surprises: Counter[int] = field(default_factory=Counter)
+    """What a leader can neither foresee nor divide: undeclared work, and one transaction."""
 
 
 @dataclass(slots=True)
 class WaitingTimeMonitor:
-    """Counts the late rounds of the current leader."""
+    """Keeps the current leader's debt to each bank."""
 
     pool: Mempool
     parameters: Parameters
-    max_faulty: int
-    _coverage: ResendCoverage = field(default_factory=lambda: ResendCoverage(0))
-    _backlog_counts: dict[int, int] = field(default_factory=dict)
-    _blocks: list[tuple[Sequence[CheckedBody], int, Sequence[int]]] = field(default_factory=list)
-    _late_rounds: dict[int, list[_LateRound]] = field(default_factory=dict)
-    _costly_load: int = 0
-    """The load of this round's costly blocks."""
-    _last_costly_loads: Counter[int] = field(default_factory=Counter)
-    """The loads of the previous round's costly banks, which an honest leader may now hold back."""
-    _was_last_block_costly: bool = False
+    _round: int = 0
+    _sent_rounds: dict[int, int] = field(default_factory=dict)
+    """The first round before which each transaction was sent, by arrival number."""
+    _heard_rounds: dict[bytes, int] = field(default_factory=dict)
+    """The first round before which each transaction arrived or was announced, by short id."""
+    _blocks: list[tuple[int, Sequence[CheckedBody], list[int], Sequence[int]]] = field(
+        default_factory=list
+    )
+    """The round, transactions, banks and work of the blocks that are not measured yet."""
+    _usages: deque[_Usage] = field(default_factory=lambda: deque(maxlen=2 * PERIOD_BLOCKS_MAX))
+    _debts: Counter[int] = field(default_factory=Counter)
 
     def reset(self) -> None:
         """Forget all rounds, because the leader has changed or cannot be judged."""
-        self._coverage = ResendCoverage(0)
-        self._backlog_counts, self._blocks, self._late_rounds = {}, [], {}
+        self._sent_rounds, self._heard_rounds, self._blocks, self._debts = {}, {}, [], Counter()
+        self._usages.clear()
 
-    def on_block_final(
-        self, bodies: Sequence[CheckedBody], metered_work: int, transaction_work: Sequence[int] = ()
-    ) -> None:
-        """Record a final block. Its shares are measured only if the round turns out to be late."""
-        if self._backlog_counts and bodies:
-            if not is_shared_by_work(self.parameters.block_work_max):
-                transaction_work = ()
-            self._blocks.append((bodies, metered_work, transaction_work))
-            is_costly = self._is_costly(bodies, metered_work)
-            if is_costly:
-                self._costly_load += FULL_BLOCK
-            elif self._was_last_block_costly:
-                self._costly_load += FULL_BLOCK // 2  # an honest leader keeps this block short
-            self._was_last_block_costly = is_costly
-
-    def _is_costly(self, bodies: Sequence[CheckedBody], metered_work: int) -> bool:
-        """Return whether banks' transactions spent a block's budget before it was half full."""
-        return (
-            metered_work >= transaction_budget(self.parameters)
-            and 2 * len(bodies) <= self.parameters.block_transactions_max
-            and sum(self.pool.look_up_bank(body) == UNKNOWN_BANK for body in bodies) <= 1
-        )
+    def on_block_final(self, bodies: Sequence[CheckedBody], work: Sequence[int]) -> None:
+        """Record a block before its transactions leave the mempool. `work` is the metered work of
+        each, or empty. The block is measured only if a round turns out to be late.
+        """
+        if self._sent_rounds and bodies:
+            self._blocks.append((self._round, bodies, self.pool.list_banks(bodies), work))
 
     def start_round(
-        self, queues: Queues, coverage: ResendCoverage, block_time_ms: int
+        self,
+        queues: Queues,
+        coverage: ResendCoverage,
+        announced_ids: Iterable[bytes] = (),
+        length_percent: int = 100,
     ) -> int | None:
         """End the current round, and start the next with a resend from `queues`. Return a bank
-        that has waited too long, or None. `block_time_ms` is the result of `RoundTripMeter`.
+        that has waited too long, or None. Rounds end on a tick, so `length_percent` can exceed 100.
         """
-        recent_count = self.pool.orderable_count - sum(map(len, queues.values()))
-        queues = {bank: queue for bank, queue in queues.items() if bank != UNKNOWN_BANK}
-        oldest_by_bank = {bank: self._list_oldest(queue) for bank, queue in queues.items()}
-        self._end_round(oldest_by_bank, block_time_ms)
-        self._coverage, self._blocks, self._costly_load = coverage, [], 0
-        self._backlog_counts = {bank: len(queue) + recent_count for bank, queue in queues.items()}
-        for bank, oldest in oldest_by_bank.items():
-            if any(self._has_waited_too_long(pending) for pending in oldest):
-                return bank
-        return None
+        self._round += 1
+        sent_rounds: dict[int, int] = {}
+        late_since: dict[int, int] = {}
+        for bank, queue in queues.items():
+            for pending in queue if bank != UNKNOWN_BANK else ():
+                if (first := self._sent_rounds.get(pending.number)) is not None:
+                    sent_rounds[pending.number] = first
+                    late_since[bank] = min(first, late_since.get(bank, first))
+                elif pending.entry == self.pool.node_id or coverage.includes(bank, pending.number):
+                    sent_rounds[pending.number] = self._round  # ours were forwarded on arrival
+        self._sent_rounds = sent_rounds
+        if not sent_rounds:
+            self.reset()
+            return None
+        # Without a pipeline, only half of the load is due.
+        due = ROUND_LOAD * min(2, self.parameters.pipeline) // 2
+        debts = Counter({bank: self._debts[bank] - due for bank in queues})
+        if late_since:
+            # The limit keeps a fast leader from making up for an unfair share with volume.
+            load = min(2 * due * length_percent // 100, self._measure_blocks(late_since))
+            for bank, percent in self._compute_fair_percents(late_since).items():
+                debts[bank] = self._debts[bank] + (due * length_percent - load * percent) // 100
+            known_ids = chain(announced_ids, (key[:SHORT_ID_BYTES] for key in self.pool))
+            heard = self._heard_rounds
+            self._heard_rounds = {key: heard.get(key, self._round) for key in known_ids}
+        del self._blocks[:-PERIOD_BLOCKS_MAX]
+        self._debts = +debts
+        return next((bank for bank in late_since if debts[bank] >= LATE_ROUNDS_MAX * due), None)
 
-    def _list_oldest(self, queue: Sequence[PendingTransaction]) -> list[PendingTransaction]:
-        """Return a bank's oldest transaction, and its oldest one from our own clients."""
-        own = (pending for pending in queue if pending.entry == self.pool.node_id)
-        return [queue[0], next(own, queue[0])]
+    def _measure_blocks(self, late_since: Mapping[int, int]) -> int:
+        """Turn the recorded blocks into usages, and return the load of the round that has ended."""
+        limits = self.parameters.block_transactions_max, self.parameters.block_work_max
+        round_load = 0
+        for round_number, bodies, banks, metered in self._blocks:
+            if not self._usages or 2 * self._usages[-1].loads.total() >= BUDGET:
+                self._usages.append(_Usage())
+            usage, undeclared, largest = self._usages[-1], Counter[int](), Counter[int]()
+            for body, bank, work in zip_longest(bodies, banks, metered):
+                declared = compute_load(work_of(body.transaction), *limits)
+                load = compute_load(work, *limits) if work else declared
+                usage.loads[bank] += load
+                round_load += load if round_number == self._round - 1 else 0
+                heard = self._heard_rounds.get(body.body_id[:SHORT_ID_BYTES], self._round)
+                if heard <= late_since.get(bank, heard) + ANNOUNCEMENT_ROUNDS:
+                    usage.in_order[bank] += load
+                    undeclared[bank] += load - declared
+                    largest[bank] = max(largest[bank], declared)
+            usage.surprises |= undeclared + largest
+            del usage.surprises[UNKNOWN_BANK]
+        self._blocks.clear()
+        return round_load
 
-    def _was_sent(self, pending: PendingTransaction, coverage: ResendCoverage) -> bool:
-        if pending.entry == self.pool.node_id:  # forwarded on arrival
-            return pending.number <= coverage.up_to
-        return coverage.includes(pending.bank, pending.number)
-
-    def _end_round(self, oldest_by_bank: Queues, block_time_ms: int) -> None:
-        self._late_rounds = {
-            bank: self._list_late_rounds(oldest[0]) for bank, oldest in oldest_by_bank.items()
-        }
-        late_banks = [
-            bank
-            for bank, oldest in oldest_by_bank.items()
-            if bank in self._backlog_counts
-            and any(self._was_sent(pending, self._coverage) for pending in oldest)
-        ]
-        last_costly_loads, self._last_costly_loads = self._last_costly_loads, Counter()
-        if not late_banks:
-            return
-        loads, counts, self._last_costly_loads = self._measure_blocks()
-        costly_loads = last_costly_loads | self._last_costly_loads
-        oldest_load = sum(self._compute_load(oldest[0].body) for oldest in oldest_by_bank.values())
-        fits_all_banks = 2 * oldest_load <= FULL_BLOCK
-        for bank in late_banks:
-            share = max(loads[bank], costly_loads[bank]) if fits_all_banks else loads.total()
-            fair_load = sum(min(load, share) for load in loads.values())
-            costly_load = self._costly_load
-            if (costly_load or costly_loads) and any(work for _, _, work in self._blocks):
-                # One bank can take every other block from an honest leader, and two can take all.
-                total_load = max(costly_load, loads.total())
-                rival_count = sum(load > 2 * share for load in costly_loads.values())
-                fair_load = max(
-                    min(total_load, 2 * fair_load), costly_load if rival_count > 1 else 0
-                )
-                costly_load = fair_load
-            percent = self._estimate_utilization(fair_load, costly_load, block_time_ms)
-            fair_load = min(2 * FULL_BLOCK, fair_load)
-            backlog_count, own_load = self._backlog_counts[bank], min(fair_load, loads[bank])
-            if percent >= SATURATED_PERCENT:
-                fair_load, own_load = max(fair_load, FULL_BLOCK), max(own_load, FULL_BLOCK)
-            self._late_rounds[bank].append(
-                _LateRound(
-                    self._coverage, backlog_count, counts[bank], fair_load, own_load, percent
-                )
+    def _compute_fair_percents(self, banks: Iterable[int]) -> dict[int, int]:
+        """Return how much of the last period's load was fair to each bank. The others may also
+        have caught up with the bank's own surprise in the period before.
+        """
+        last, earlier, total = _Usage(), _Usage(), 0
+        for usage in reversed(self._usages):
+            if total < 2 * PERIOD_LOAD:
+                period = last if total < PERIOD_LOAD else earlier
+                period.loads.update(usage.loads)
+                period.in_order.update(usage.in_order)
+                period.surprises |= usage.surprises
+                total += usage.loads.total()
+        percents = {}
+        for bank in banks:
+            share = last.in_order[bank] + earlier.surprises[bank]
+            fair_load = last.in_order[bank] + sum(
+                min(load, share + last.surprises[other])
+                for other, load in last.loads.items()
+                if other != bank
             )
-
-    def _estimate_utilization(self, fair_load: int, costly_load: int, block_time_ms: int) -> int:
-        """Return the percentage of the network's capacity that this round's blocks used. An honest
-        leader finalizes two blocks per block time, or four if they fill up by count.
-        """
-        parameters = self.parameters
-        if not 0 < block_time_ms < parameters.view_timeout_ms:
-            return UTILIZATION_PERCENT_MIN  # unknown, so it neither blames nor excuses
-        size_max, capacity = parameters.block_transactions_max, 2 * FULL_BLOCK
-        count_load = FULL_BLOCK * sum(len(bodies) for bodies, _, _ in self._blocks) // size_max
-        if not costly_load and 2 * count_load > fair_load:
-            capacity *= min(2, parameters.pipeline)
-        load = max(fair_load, costly_load)
-        time_percent = 100 * block_time_ms // parameters.view_timeout_ms
-        return max(BLOCK_TIME_PERCENT_MIN, time_percent) * load // capacity
-
-    def _list_late_rounds(self, pending: PendingTransaction) -> list[_LateRound]:
-        """Return the late rounds through which a transaction has waited."""
-        rounds = self._late_rounds.get(pending.bank, ())
-        return [late for late in rounds if pending.number <= late.coverage.up_to]
-
-    def _has_waited_too_long(self, pending: PendingTransaction) -> bool:
-        rounds = self._list_late_rounds(pending)
-        count = 2 * LATE_ROUNDS_MAX
-        if len(rounds) >= count and _average_utilization(rounds[-count:]) < UTILIZATION_PERCENT_MIN:
-            return True
-        excused_load = sum(late.fair_load for late in rounds)
-        since_sent = [late for late in rounds if self._was_sent(pending, late.coverage)]
-        served_count = 0
-        for late in since_sent:
-            if served_count >= since_sent[0].backlog_count:
-                excused_load -= late.fair_load - late.own_load
-            served_count += late.served_count
-        if since_sent:
-            # Malicious validators may have given the leader transactions that we did not have.
-            ahead_count = since_sent[0].backlog_count + self.max_faulty * PEER_PENDING_MAX
-            if _average_utilization(since_sent) >= SATURATED_PERCENT:
-                ahead_count += self.max_faulty * PEER_PENDING_MAX  # relayed by honest followers
-            if served_count > ahead_count:
-                return len(since_sent) >= LATE_ROUNDS_MAX  # later transactions have overtaken it
-        return len(rounds) - excused_load // FULL_BLOCK >= LATE_ROUNDS_MAX
-
-    def _measure_blocks(self) -> tuple[Counter[int], Counter[int], Counter[int]]:
-        """Return each bank's load, number of transactions and costly load in this round."""
-        loads, counts, costly_loads = Counter[int](), Counter[int](), Counter[int]()
-        budget = transaction_budget(self.parameters)
-        for bodies, metered_work, transaction_work in self._blocks:
-            declared, metered = Counter[int](), Counter[int]()
-            for body, work in zip(bodies, transaction_work or [0] * len(bodies), strict=True):
-                bank, load = self.pool.look_up_bank(body), self._compute_load(body)
-                declared[bank] += load
-                metered[bank] += max(load, FULL_BLOCK * min(work, budget) // budget)
-                counts[bank] += 1
-            capacity = min(FULL_BLOCK, metered.total()) if metered_work >= budget else FULL_BLOCK
-            del metered[UNKNOWN_BANK]
-            for bank, load in metered.items():
-                loads[bank] += load * FULL_BLOCK // capacity
-                if load > COSTLY_FACTOR * declared[bank]:
-                    costly_loads[bank] += load
-        return loads, counts, costly_loads
-
-    def _compute_load(self, body: CheckedBody) -> int:
-        """Return the part of a block that a transaction takes, by count or by declared cost."""
-        cost_load = FULL_BLOCK * work_of(body.transaction) // self.parameters.block_work_max
-        return max(FULL_BLOCK // self.parameters.block_transactions_max, cost_load)
+            percents[bank] = 100 * fair_load // max(1, last.loads.total())
+        return percents

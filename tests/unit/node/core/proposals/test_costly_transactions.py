@@ -7,10 +7,11 @@ from itertools import cycle
 import pytest
 
 from tallystick.network.wire.genesis import Parameters
-from tallystick.node.core.mempool import pool, work_shares
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool, PendingTransaction
 from tallystick.node.core.mempool.resending import ResendCoverage
+from tallystick.node.core.proposals.censorship_detection import CensorshipDetector
 from tallystick.node.core.proposals.waiting_time import WaitingTimeMonitor
+from tests.sim.previous_release import TurnTakingPool
 from tests.unit.node.core.proposals.checked_bodies import make_checked_bodies
 
 SIZE, BUDGET, PLAIN, ROUNDS = 100, 2_000, 14, 12
@@ -18,12 +19,7 @@ PARAMETERS = Parameters(block_transactions_max=SIZE, block_work_max=BUDGET)
 make_bodies = cache(make_checked_bodies)
 
 
-@pytest.fixture(autouse=True)
-def _share_small_budgets(monkeypatch):
-    monkeypatch.setattr(work_shares, "SHARED_BUDGET_MIN", BUDGET)
-
-
-def run_rounds(costs_by_bank, rate=2):
+def run_rounds(costs_by_bank, rate=3, wrap=lambda pool: pool):
     """Return each block's work by bank, and whether the follower reported the leader. Every bank
     has an endless backlog, whose costs repeat the given pattern.
     """
@@ -37,20 +33,24 @@ def run_rounds(costs_by_bank, rate=2):
 
     submit(leader, bodies)
     submit(follower, bodies)
-    monitor, blocks, is_reported = WaitingTimeMonitor(follower, PARAMETERS, 1), [], False
+    monitor, blocks, is_reported = WaitingTimeMonitor(follower, PARAMETERS), [], False
+    builder, detector = wrap(leader), CensorshipDetector.from_parameters(follower, PARAMETERS)
     for _ in range(ROUNDS):
+        detector.record_resend(ResendCoverage(len(bodies)))
         queues = follower.group_orderable_by_bank(len(bodies))
-        is_reported |= monitor.start_round(queues, ResendCoverage(len(bodies)), 600) is not None
+        is_reported |= monitor.start_round(queues, ResendCoverage(len(bodies))) is not None
         for _ in range(rate):
-            selected, work = leader.select_for_block(SIZE, BUDGET), []
+            selected, work = builder.select_for_block(SIZE, BUDGET), []
             blocks.append(Counter())
             for body in selected:
                 if sum(work) < BUDGET:
                     work.append(next(costs[banks[body.body_id]]))
                     blocks[-1][banks[body.body_id]] += work[-1]
             included = selected[: len(work)]
-            leader.requeue_left_out(included, selected[len(work) :], work)
-            monitor.on_block_final(included, sum(work), work)
+            builder.requeue_left_out(included, selected[len(work) :], work)
+            monitor.on_block_final(included, work)
+            served = detector.find_served_banks(included, sum(work)) or set(costs)
+            is_reported |= detector.count_unfair_block(served) is not None
             leader.remove([body.body_id for body in included])
             submit(leader, included)
     return blocks, is_reported
@@ -71,7 +71,7 @@ def test_costly_bank_leaves_half_of_the_blocks_and_does_not_depose_the_leader(pa
     totals = sum(blocks, Counter())
     for bank in range(1, bank_count + 1):
         assert totals[bank] / PLAIN >= 0.45 * len(blocks) * SIZE / bank_count
-    assert all(0 in blocks[index] + blocks[index + 1] for index in range(len(blocks) - 1))
+    assert all(any(0 in block for block in blocks[start : start + 13]) for start in range(24))
 
 
 def test_banks_with_steady_costs_get_equal_work_and_junk_gets_little():
@@ -82,12 +82,11 @@ def test_banks_with_steady_costs_get_equal_work_and_junk_gets_little():
     assert not is_reported
 
 
-@pytest.mark.parametrize("count", [2, 5])
+@pytest.mark.parametrize("count", [2, 5, 20])
 @pytest.mark.parametrize("pattern", [[BUDGET // 4], [BUDGET], [PLAIN, BUDGET]])
 def test_several_costly_banks_do_not_depose_the_leader(pattern, count):
     assert not run_rounds(with_plain_banks(3, *[pattern] * count))[1]
 
 
-def test_leader_that_shares_costly_blocks_by_count_is_reported(monkeypatch):
-    monkeypatch.setattr(pool, "is_shared_by_work", lambda _: False)
-    assert run_rounds(with_plain_banks(2, [BUDGET // 2]), rate=4)[1]
+def test_leader_that_shares_costly_blocks_by_count_is_reported():
+    assert run_rounds(with_plain_banks(2, [BUDGET // 2]), rate=4, wrap=TurnTakingPool)[1]

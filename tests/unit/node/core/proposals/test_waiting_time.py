@@ -1,11 +1,17 @@
 """Tests which rounds count against a leader, and what is resent to it."""
 
+from functools import cache
+from itertools import repeat
+
 import pytest
 
+from tallystick.network.wire.bounds import MEMBERS_MAX
 from tallystick.network.wire.genesis import Parameters
+from tallystick.node.core.effect_collector import Step
 from tallystick.node.core.mempool import resending
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool, PendingTransaction
 from tallystick.node.core.mempool.resending import ResendCoverage, select_for_resend
+from tallystick.node.core.messages import BODY_MESSAGE
 from tallystick.node.core.proposals.waiting_time import LATE_ROUNDS_MAX, WaitingTimeMonitor
 from tests.unit.node.core.proposals.checked_bodies import make_checked_bodies
 
@@ -15,34 +21,27 @@ OWN_ID, PEER, BANK, OTHER_BANK = 0, 1, 1, 2
 ROUNDS = 3 * LATE_ROUNDS_MAX
 
 
-def count_rounds(
-    block,
-    *,
-    is_resent=True,
-    entry=PEER,
-    max_faulty=1,
-    metered_work=0,
-    backlog=0,
-    rate=1,
-    block_time_ms=0,
-):
+make_bodies = cache(make_checked_bodies)
+
+
+def count_rounds(block, *, rate=1, is_resent=True, entry=PEER, announced_in=1, work=None):
     """Return after how many rounds the leader is reported, or None. One payment of `BANK` waits,
-    with `backlog` more, and each round has `rate` blocks with this many other transactions per
-    bank.
+    and each round has `rate` blocks with this many hidden transactions per bank.
     """
-    waiting, *samples = make_checked_bodies(1 + backlog + len(block))
-    queued, samples = samples[:backlog], samples[backlog:]
+    waiting, *samples = make_bodies(1 + len(block))
     banks = {body.body_id: bank for body, bank in zip(samples, block, strict=True)}
     bodies = [body for body in samples for _ in range(block[banks[body.body_id]])]
+    metered = [work.get(banks[body.body_id], 14) for body in bodies] if work else ()
     pool = Mempool(OWN_ID, lambda body: banks[body.body_id])
-    pool.add(*(PendingTransaction(body, BANK, entry, b"") for body in (waiting, *queued)))
-    monitor = WaitingTimeMonitor(pool, PARAMETERS, max_faulty)
+    pool.add(PendingTransaction(waiting, BANK, entry, b""))
+    monitor = WaitingTimeMonitor(pool, PARAMETERS)
     coverage = ResendCoverage(1, {} if is_resent else {BANK: 1})
     for number in range(ROUNDS):
-        if monitor.start_round(pool.group_orderable_by_bank(1), coverage, block_time_ms) == BANK:
+        ids = [key[: resending.SHORT_ID_BYTES] for key in banks if number >= announced_in]
+        if monitor.start_round(pool.group_orderable_by_bank(1), coverage, ids) == BANK:
             return number
         for _ in range(rate):
-            monitor.on_block_final(bodies, metered_work)
+            monitor.on_block_final(bodies, metered)
     return None
 
 
@@ -50,93 +49,52 @@ def count_rounds(
     "block", [{}, {BANK: 1}, {OTHER_BANK: BLOCK_SIZE}, {BANK: 1, UNKNOWN_BANK: BLOCK_SIZE - 1}]
 )
 def test_leader_that_hardly_serves_a_bank_is_reported(block):
-    assert count_rounds(block) == LATE_ROUNDS_MAX
+    assert count_rounds(block) == LATE_ROUNDS_MAX + bool(block)
 
 
-def test_another_bank_counts_for_no_more_than_the_waiting_one():
-    block = {BANK: 1, OTHER_BANK: BLOCK_SIZE - 1}
-    assert count_rounds(block, backlog=ROUNDS) == LATE_ROUNDS_MAX + 1
+def test_volume_does_not_make_up_for_an_unfair_share():
+    assert count_rounds({BANK: 1, OTHER_BANK: BLOCK_SIZE - 1}, rate=100) == 9
+    costly = {OTHER_BANK: PARAMETERS.block_work_max}
+    assert count_rounds({BANK: 1, OTHER_BANK: 1}, rate=100, work=costly) == 10
 
 
-def test_full_and_fair_blocks_excuse_the_wait():
-    assert count_rounds({BANK: 5, OTHER_BANK: 5}, backlog=5 * ROUNDS) is None
-    budget = PARAMETERS.block_work_max
-    assert count_rounds({BANK: 1, OTHER_BANK: 1}, metered_work=budget, backlog=ROUNDS) is None
-
-
-def test_other_banks_do_not_excuse_the_wait_of_an_overtaken_payment():
-    """Each of many banks has a small share, so 3,000 later payments would take minutes."""
-    block = dict.fromkeys(range(BLOCK_SIZE), 1)
-    assert count_rounds(block) == LATE_ROUNDS_MAX + 1
-    assert count_rounds(block, backlog=3) == LATE_ROUNDS_MAX + 4
-
-
-def test_hidden_transactions_that_fill_blocks_excuse_their_own_banks_wait():
-    assert count_rounds({BANK: BLOCK_SIZE}) is None
-
-
-@pytest.mark.parametrize("block_time_ms", [3, 600])
 @pytest.mark.parametrize(
-    ("share", "metered_work", "rate_min"), [(5, 0, 4), (1, PARAMETERS.block_work_max, 2)]
+    ("share", "work", "rate_min"), [(5, None, 3), (1, {BANK: 20_000, OTHER_BANK: 20_000}, 2)]
 )
-def test_long_wait_is_excused_only_from_half_of_the_capacity(
-    share, metered_work, rate_min, block_time_ms
-):
+def test_full_and_fair_blocks_excuse_the_wait_only_at_pace(share, work, rate_min):
     block = {BANK: share, OTHER_BANK: share}
-    options = {"metered_work": metered_work, "backlog": 100, "block_time_ms": block_time_ms}
-    assert count_rounds(block, rate=rate_min - 1, **options) == 2 * LATE_ROUNDS_MAX
-    assert count_rounds(block, rate=rate_min, **options) is None
-
-
-@pytest.mark.parametrize(("bank_count", "metered_work"), [(10, 0), (5, PARAMETERS.block_work_max)])
-def test_hidden_backlog_does_not_depose_a_leader_at_full_speed(bank_count, metered_work):
-    block = dict.fromkeys(range(bank_count), 1)
-    options = {"metered_work": metered_work, "block_time_ms": 600}
-    assert count_rounds(block, rate=2 if metered_work else 4, **options) is None
-    assert count_rounds(block, rate=1, **options) <= LATE_ROUNDS_MAX + 2
-
-
-def test_budgets_spent_on_junk_excuse_nothing():
-    options = {"metered_work": PARAMETERS.block_work_max, "block_time_ms": 600}
-    assert count_rounds({UNKNOWN_BANK: 2}, rate=4, **options) == LATE_ROUNDS_MAX
-
-
-@pytest.mark.parametrize("rate", [2, 3])
-def test_honest_selection_from_a_hidden_costly_backlog_is_not_blamed(rate):
-    """Each hidden transaction spends half a budget, and nine other banks keep paying."""
-    parameters, banks = Parameters(), {}
-    leader, follower = (Mempool(node, lambda body: banks[body.body_id]) for node in (2, OWN_ID))
-
-    def submit(bank, count, *pools):
-        for body in make_checked_bodies(count):
-            banks[body.body_id] = bank
-            for pool in pools:
-                pool.add(PendingTransaction(body, bank, PEER, b""))
-
-    submit(BANK, 2 * rate * ROUNDS, leader)
-    submit(BANK, 1, leader, follower)
-    monitor = WaitingTimeMonitor(follower, parameters, 1)
-    for _ in range(ROUNDS):
-        queues = follower.group_orderable_by_bank(1)
-        assert monitor.start_round(queues, ResendCoverage(1), 600) is None
-        for _ in range(rate):
-            for bank in range(2, 11):
-                submit(bank, 1, leader)
-            selected = leader.select_for_block(2_000, parameters.block_work_max)
-            end = [end for end, body in enumerate(selected, 1) if banks[body.body_id] == BANK][1]
-            leader.requeue_left_out(selected[:end], selected[end:])
-            monitor.on_block_final(selected[:end], parameters.block_work_max)
+    assert count_rounds(block, rate=rate_min, work=work) is None
+    assert count_rounds(block, rate=1, work=work) <= 2 * LATE_ROUNDS_MAX
 
 
 def test_later_payments_excuse_only_a_limited_wait():
-    """One malicious validator explains 3,000 transactions ahead of the payment, but no more."""
-    assert count_rounds({BANK: 400}) == 8
-    assert count_rounds({BANK: BLOCK_SIZE}, max_faulty=0) == LATE_ROUNDS_MAX
+    for block in ({BANK: BLOCK_SIZE}, dict.fromkeys(range(BLOCK_SIZE), 1)):
+        assert count_rounds(block, rate=6, announced_in=2) is None
+        assert count_rounds(block, rate=6, announced_in=3) <= 2 * LATE_ROUNDS_MAX
+
+
+def test_budgets_spent_on_junk_excuse_nothing():
+    work = {UNKNOWN_BANK: PARAMETERS.block_work_max}
+    assert count_rounds({UNKNOWN_BANK: 1}, rate=4, work=work) == LATE_ROUNDS_MAX
 
 
 def test_only_what_this_node_sent_counts_against_the_leader():
     assert count_rounds({}, is_resent=False) is None
     assert count_rounds({}, is_resent=False, entry=OWN_ID) == LATE_ROUNDS_MAX
+
+
+def test_largest_announcement_fits_a_frame_and_is_cut_to_an_honest_size():
+    step = Step()
+    resending.announce_backlog(repeat(bytes(32)), MEMBERS_MAX, PEER, step)
+    _, *chunks = BODY_MESSAGE.decode(step.now[0].frame[1:]).bodies
+    assert len(list(resending.read_backlog(b"".join(chunks), 4))) == 4 * 4_024
+
+
+def test_many_banks_leave_half_of_a_resend_to_the_oldest_backlog(monkeypatch):
+    monkeypatch.setattr(resending, "RESEND_TRANSACTIONS_MAX", 7)
+    pool = fill_pool([BANK] * 6 + list(range(2, 10)))
+    selected, _ = select_for_resend(pool.group_orderable_by_bank(14), 14)
+    assert [pending.number for pending in selected] == [1, 7, 2, 8, 3, 9, 4]
 
 
 def fill_pool(banks):
