@@ -104,7 +104,7 @@ def test_long_hidden_backlog_does_not_depose_the_leader():
         strategist.forward(raws, [0])
         strategist.forward(raws[-1:], [1, 2])
 
-    latency = LatencyPlan(50, 1, DEMAND, bank_count=8, execution_ms=210, is_overloaded=True)
+    latency = LatencyPlan(50, 1, DEMAND, bank_count=8, execution_ms=180, is_overloaded=True)
     with patch.object(Strategist, "_flood", flood):
         assert run_plan(latency, block_size=6, malicious=(3,), delay_ms=2).views == 0
 

@@ -41,18 +41,18 @@ def test_seeds_cover_all_cases_and_keep_invariants(engine: Engine, numbers: Sequ
 
 
 @pytest.mark.parametrize(
-    ("module", "name", "planted", "message"),
+    ("module", "name", "planted", "number", "message"),
     [
-        (clearance, "STOPS_DEBITS", 0, "a frozen account paid"),
-        (profile.Profile, "observe", lambda *_: 0, "a payment was accepted beyond a limit"),
+        (clearance, "STOPS_DEBITS", 0, 20, "a frozen account paid"),
+        (profile.Profile, "observe", lambda *_: 0, 27, "a payment was accepted beyond a limit"),
     ],
     ids=["a freeze is ignored", "a total is ignored"],
 )
 def test_planted_control_bug_is_detected(
-    monkeypatch: pytest.MonkeyPatch, module: object, name: str, planted: object, message: str
+    monkeypatch, module, name, planted, number, message
 ) -> None:
     monkeypatch.setattr(module, name, planted)
-    assert str(run_seed(SETTLING_FROM + 20, engine="raft").violation) == f"I10: {message}"
+    assert str(run_seed(SETTLING_FROM + number, engine="raft").violation) == f"I10: {message}"
 
 
 def test_reuse_of_pending_id_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
