@@ -195,6 +195,7 @@ def record_hold(
             },
             [finding for clearance in clearances for finding in clearance.row_findings],
             [finding for match in matches for finding in match.findings],
+            denies_late_hits=working_set.level.denies_late_hits,
         )
     count_hold(working_set, payment, attempts, terms)
 

@@ -55,7 +55,7 @@ class HoldTerms(Struct, array_like=True, frozen=True, forbid_unknown_fields=True
 
 
 class AwaitedResult(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The payment that a late attestation can release."""
+    """The payment that a late attestation can release or deny."""
 
     format: Literal[1]
     payer: Bytes20
@@ -73,6 +73,8 @@ def derive_hold_terms(
     findings: Mapping[str, Sequence[Finding]],
     row_findings: Sequence[RowFinding],
     possible_matches: Sequence[RowFinding],
+    *,
+    denies_late_hits: bool,
 ) -> HoldTerms:
     """Return the terms of a new hold. `findings` has those of the basic rules, by asset."""
     counted_assets = tuple(
@@ -85,7 +87,8 @@ def derive_hold_terms(
         is_missing_result(finding) for finding in row_obstacles if finding.outcome >= HOLD
     ]
     needs_reviewer = len(counted_assets) < len(findings) or not all(are_missing)
-    return HoldTerms(1, counted_assets, needs_reviewer, any(are_missing) and not needs_reviewer)
+    lacks_result = any(are_missing) and (denies_late_hits or not needs_reviewer)
+    return HoldTerms(1, counted_assets, needs_reviewer, lacks_result)
 
 
 def is_missing_result(finding: Finding2) -> bool:
@@ -149,7 +152,7 @@ def pop_hold_terms(working_set: WorkingSet, payer_id: bytes, digest: bytes) -> H
 
 
 def find_awaiting_payment(working_set: WorkingSet, digest: bytes) -> AwaitedResult | None:
-    """Return the held payment with this digest if a late attestation can release it."""
+    """Return the held payment with this digest if a late attestation can end it."""
     return decode_record(AWAITED_RESULT_RECORD, working_set.record(AWAITED_RESULT + digest))
 
 

@@ -27,7 +27,7 @@ from tallystick.contracts.hold_terms import (
     record_late_hit,
 )
 from tallystick.contracts.outcomes import Decision, rejected_decision
-from tallystick.contracts.pauses import read_pause, write_pause
+from tallystick.contracts.pauses import pause_new_hold, read_pause, write_pause
 from tallystick.contracts.pending import Pending
 from tallystick.contracts.queues.interbank import find_pending_stop_reason
 from tallystick.contracts.resolutions import complete_release, is_own_payment
@@ -131,6 +131,7 @@ def _apply_late_result(working_set: WorkingSet, attestation: Attest) -> None:
     """Release the hold that was waiting for this attestation, if nothing else stops it.
 
     A sanctions hit is recorded with the hold instead, because the attestation itself expires.
+    From level 9, a hit of the network's service also denies the payment, as a timely one would.
     """
     digest = attestation.id
     awaited = find_awaiting_payment(working_set, digest)
@@ -148,21 +149,37 @@ def _apply_late_result(working_set: WorkingSet, attestation: Attest) -> None:
             can_be_cleared = attestation.account != screener and attestation.value & POSSIBLE_MATCH
             hit = LateHit.POSSIBLE if can_be_cleared else LateHit.DEFINITE
             record_late_hit(working_set, awaited.payer, digest, hit)
-        return
+        if attestation.account != screener or not working_set.level.denies_late_hits:
+            return
     pause = read_pause(working_set, awaited.payer, digest)
     key = held_payment_key(payer.participant, digest)
     if (held_record := holds.read_held_record(working_set, key)) is not None:
         payment = holds.decode_held_payment(held_record)
         is_in_time = working_set.time_ms <= payment.valid_until_ms
-        if is_in_time and _may_release(working_set, payment, digest, pause):
+        if assessment.screening_hit and _pause_for_hit(working_set, payment, digest):
+            holds.resolve_held_payment(working_set, key, held_record, Cause.DENIED)
+        elif is_in_time and _may_release(working_set, payment, digest, pause):
             holds.resolve_held_payment(working_set, key, held_record, Cause.RELEASED)
         return
     key = pending_key(payer.participant, awaited.payer, awaited.id)
     record = require_present(pending.read_pending_record(working_set, key), "a hold is missing")
     held = pending.decode_pending(key, record)
     is_in_time = working_set.time_ms <= record.until_ms
-    if is_in_time and _may_release(working_set, held.instruction, digest, pause):
+    if assessment.screening_hit and _pause_for_hit(working_set, held.instruction, digest):
+        pending.reject(working_set, held, Cause.DENIED, RejectReason.DENIED)
+    elif is_in_time and _may_release(working_set, held.instruction, digest, pause):
         complete_release(working_set, held)
+
+
+def _pause_for_hit(working_set: WorkingSet, payment: Payment | Instruction, digest: bytes) -> bool:
+    """Pause a hold if a row rejects its hit, so that its end blocks the funds. Return if so."""
+    for asset, attempt in build_attempts(payment, digest).items():
+        profile = working_set.controls.get_or_create_profile(payment.account, asset)
+        rules = tuple(rule for rule in profile.rules.outgoing if rule.measure.blocks_amount)
+        if profile.evaluate_rules(rules, attempt).blocks_amount:
+            pause_new_hold(working_set, payment.account, digest, releases=False)
+            return True
+    return False
 
 
 def _may_release(

@@ -130,6 +130,8 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether a suspended bank with recovered root keys can restrict and rekey its accounts."""
     keeps_blockable: bool = False
     """Whether the attester can still block a credit after the account's seed is replaced."""
+    denies_late_hits: bool = False
+    """Whether a late hit of the network's service denies a held payment and blocks its amount."""
 
 
 _FIRST_KINDS: Final = (
@@ -304,12 +306,13 @@ _LEVEL_9: Final = replace(
         ("open-approvals", 1),
         ("recovered", 1),
     ),
-    golden="446b0d5ed78e88a8bb359111ff869f41b52e4f2ff20de0660bd66ac85f10fc56",
+    golden="65b4a897292685f0b3fa7cdf482914ad26e5dc12ee576b7aa2ff61a45fb65c6c",
     names_signers=True,
     separates_duties=True,
     blocks_only_funded=True,
     restricts_after_recovery=True,
     keeps_blockable=True,
+    denies_late_hits=True,
 )
 
 LEVELS: Final = {

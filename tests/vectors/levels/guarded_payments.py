@@ -449,9 +449,12 @@ def remember_late_hits(builder: HistoryBuilder | int) -> None:
         *(s.assess(screener, payment, screening_hit=False) for payment in (match, bank_hit)),
         s.assess(s.attester, network_hit, screening_hit=False),
     )
-    assert s.final_labels(*held) == [None] * 4
+    if read_level(s.builder.ledger).denies_late_hits:
+        assert s.blocks(s.savings) == {s.digest(held.pop()): 4}
+    assert not any(s.final_labels(*held))
     s.expect(*(s.pause(s.attester, payment, RESUME) for payment in held[1:]))
-    assert s.final_labels(match, bank_hit, network_hit) == [s.pick("SETTLED", None), None, None]
+    assert s.final_label(match) == s.pick("SETTLED", None)
+    assert not any(s.final_labels(*held[2:]))
     s.expect(
         s.resolve(s.reviewer, bank_hit, ResolveAction.RELEASE),
         s.assign_role(s.governor, "screening", NO_ACCOUNT),

@@ -4,8 +4,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.second_approvals import APPROVAL_MS
 from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
     Ruling,
     SetLimitSigners,
     SetSigningLimits,
@@ -19,7 +21,7 @@ from tests.vectors.levels.bound_grants import NO_DEBITS, GrantScenario
 from tests.vectors.levels.controls import HELD
 from tests.vectors.levels.guarded_payments import BLOCK, REVIEW, SCREENING
 from tests.vectors.levels.history_builder import HistoryBuilder, public_keys
-from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE
+from tests.vectors.levels.instructions import AUTHORIZED, CAPTURE, DENY, MAY_HOLD
 from tests.vectors.levels.pauses import END
 from tests.vectors.levels.queues import UNFUNDED
 from tests.vectors.levels.scenario import DAY_MS, FUNDS_MINOR, Step
@@ -267,6 +269,34 @@ def contain_thief_after_recovery(builder: HistoryBuilder | int) -> None:
     s.expect(s.govern(76, BankAction.REINSTATE))
 
 
+def deny_late_network_hits(builder: HistoryBuilder | int) -> None:
+    """The network's late hit blocks a held payment's amount, if a timely one would have."""
+    s = GrantScenario(builder)
+
+    def report_hit(payment: Transaction) -> Transaction:
+        return s.assess(s.authority, payment, screening_hit=True)
+
+    rows = limit_row("screening", 0, if_missing=HOLD), limit_row("sent_amount", 20, action=HOLD)
+    s.expect(
+        s.assign_role(s.governor, "screening", s.authority),
+        s.set_limits(s.alder, *rows, holder=s.savings),
+    )
+    small, exempt, at_once = (s.payment(s.savings, s.carol, amount) for amount in (1, 2, 4))
+    denied, large = (s.split(s.savings, (s.carol, amount), options=MAY_HOLD) for amount in (8, 32))
+    s.expect(*((payment, HELD) for payment in (small, exempt, denied, large)))
+    s.expect(
+        (at_once, HELD),
+        s.resolve(s.reviewer, denied, DENY),
+        *map(report_hit, (small, at_once, large, denied)),
+        (s.decide(s.savings, small, Ruling.CANCEL), "NOT_WAITING"),
+    )
+    assert s.final_labels(small, at_once, large) == ["DENIED"] * 3
+    s.expect(s.set_limits(s.alder, holder=s.savings))
+    s.expect(report_hit(exempt), s.decide(s.reviewer, exempt, Ruling.DENY))
+    assert s.blocks(s.savings) == {s.digest(small): 1, s.digest(at_once): 4, s.digest(large): 32}
+    s.expect(s.assign_role(s.governor, "screening", NO_ACCOUNT))
+
+
 SCENARIOS = (
     pay_with_named_keys,
     lift_with_two_people,
@@ -277,4 +307,5 @@ SCENARIOS = (
     block_only_funded_payments,
     block_credit_after_new_seed,
     contain_thief_after_recovery,
+    deny_late_network_hits,
 )

@@ -19,7 +19,7 @@ from tallystick.network.proofs.payment_events import (
     decode_payment_event,
 )
 from tallystick.network.proofs.payment_refs import get_payment_reference
-from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Status
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Cause, Status
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import (
     Attest,
@@ -33,12 +33,14 @@ from tallystick.network.wire.transactions import (
     ReplaceKeys,
     Resolve,
     Restrict,
+    Ruling,
     Seize,
     Subject,
     UnlinkCustomer,
 )
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import PauseAction
+from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
 from tallystick.services.books.database.cursor import INDEX_BITS, INDEX_MAX
 from tallystick.services.books.database.markers import is_marker_row
@@ -93,6 +95,7 @@ class BlockRows:
         self._quarter = block.header.time_ms // QUARTER_MS
         self._netting_advances: Counter[tuple[int, int]] = Counter()
         """The credits of the current netting pass that have no entry yet, by account and asset."""
+        self._denied_digests: set[bytes] = set()
 
     def add_transaction(self, position: int, transaction: Any, outcome: RawOutcome) -> None:
         """Add the rows for a transaction of this block."""
@@ -154,7 +157,9 @@ class BlockRows:
         """Note the end of a payment that was paused, whose returned funds the ledger may block."""
         payment, digest = outcome.transaction, outcome.raw_outcome.digest
         target = get_payment_target(payment, digest)
-        if self.batch.pending.pauses.get(target):
+        # A bank cannot see the network's late hit, but nothing else denies without a decision.
+        is_hit = outcome.raw_outcome.cause == Cause.DENIED and digest not in self._denied_digests
+        if is_hit or self.batch.pending.pauses.get(target):
             self.batch.pending.pauses[target] = False
             if any(leg.reserved_change_minor for leg in outcome.legs):
                 event = ControlEvent(outcome.position, payment, paused_digest=digest)
@@ -291,6 +296,12 @@ class BlockRows:
         """Record what a settled transaction changes apart from balances."""
         if isinstance(transaction, Decide | Resolve):
             self.batch.pending.decisions.append((transaction.payment, position))
+            if isinstance(transaction, Decide):
+                is_denial = transaction.verdict == Ruling.DENY
+            else:
+                is_denial = transaction.action == ResolveAction.DENY
+            if is_denial:
+                self._denied_digests.add(transaction.payment)
         if isinstance(transaction, Change | ChangePolicy):
             for new_asset in transaction.assets:
                 self.cache.existing_assets[new_asset.code] = self.cache.codes[new_asset.code]

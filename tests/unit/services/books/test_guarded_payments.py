@@ -101,7 +101,9 @@ def upgrade(builder):
 
 
 async def test_links_and_blocks_match_the_ledger_at_level_9(database):
-    state, ledger = play(upgrade, *separate_duties.SCENARIOS[3:7])
+    state, ledger = play(
+        upgrade, *separate_duties.SCENARIOS[3:7], separate_duties.deny_late_network_hits
+    )
     books = await load_books(database, ledger)
     for account_id, account in state.accounts.items():
         controls = decode_state(state.record(controls_key(account_id, account.seed)) or b"\x91\x01")
