@@ -23,7 +23,10 @@ def check_staff(
     limits = limits if state.account.threshold > 1 else "any amount"
     payers = set()
     for name, key in settings.account_signers.items():
-        power = "decline a payment, or add the second signature to one"
+        power = (
+            "decline a payment, or add the second signature to the gateway's or a colleague's, "
+            "for any amount and for a change of keys or limits"
+        )
         if limits and bytes.fromhex(key) in (state.limit_signers or state.account.keys):
             payers.add(name)
             power = f"pay {limits}, cancel held and queued payments, {power}"
@@ -54,7 +57,8 @@ def _describe_reviewer(state: LedgerState, policy: Policy, settings: BankSetting
     amounts = " or ".join(f"{limit:,} {code}" for code, limit in state.two_reviewers_above.items())
     powers = {
         f"release a held payment up to {amounts or 'any amount'}": True,
-        "deny a held payment, reorder or cancel a queued one, restrict an account": True,
+        "deny a held payment, reorder or cancel a queued one": True,
+        "freeze a customer or the whole settlement account": True,
         "lift a block": state.level < SIGNERS_LEVEL or not amounts,
         "change the bank's rules": not state.has_limit_author,
         "clear a hit": not (policy.is_enforced or settings.screening.dual_clearing),

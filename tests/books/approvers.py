@@ -43,6 +43,7 @@ class LedgerNodes:
     received: list[bytes] = field(default_factory=list)
     credential: str = ""
     limit_check: Any = None
+    named_limit_minor: int = 0
 
     async def account_keys(self, account: bytes, _token: str) -> AccountKeys:
         record = self.bank.ledger.ledger.account(account)
@@ -59,6 +60,9 @@ class LedgerNodes:
 
     async def signatures_required(self, transaction: Transaction, token: str) -> int:
         return (await self.account_keys(transaction.account, token)).threshold
+
+    async def can_named_key_sign(self, transaction: Transaction, _token: str) -> bool:
+        return 0 < sum(transaction.totals_by_asset().values()) <= self.named_limit_minor
 
     async def verify_payee_credential(self, *_: object) -> None:
         return None

@@ -236,6 +236,12 @@ class PaymentSubmitter:
         async with self._open_wallet(token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
             return await wallet.signatures_required(transaction)
 
+    async def can_named_key_sign(self, transaction: Transaction, token: str) -> bool:
+        """Return whether signing limits that name their keys cover a transaction."""
+        async with self._open_wallet(token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
+            keys = await wallet.limit_signers(AccountId(transaction.account))
+            return bool(keys) and await wallet.signatures_required(transaction, keys[0]) == 1
+
     async def fetch_limit_check(self, account: bytes, token: str) -> LimitCheck:
         """Return an account's current limits."""
         async with self._open_wallet(token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):

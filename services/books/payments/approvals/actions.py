@@ -102,6 +102,10 @@ class SigningRules(Protocol):
         """Return one of these ids that the validators report as used, or None."""
         ...
 
+    async def can_named_key_sign(self, transaction: Transaction, token: str) -> bool:
+        """Return whether signing limits that name their keys cover a transaction."""
+        ...
+
     async def signatures_required(self, transaction: Transaction, token: str) -> int:
         """Return how many signatures the ledger now requires for a transaction."""
         ...

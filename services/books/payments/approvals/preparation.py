@@ -52,13 +52,16 @@ async def render_approval_if_required(
     Raises `Refused` if the account's limits would reject the payment.
     """
     rules = page_request.request.app.get(SIGNING_RULES)
+    token, entered = page_request.identity.token, page_request.template_values["entered"]
     try:
-        token = page_request.identity.token
-        signatures_required = 1 if rules is None else await rules.signatures_required(draft, token)
+        if rules is None or (required := await rules.signatures_required(draft, token)) == 1:
+            return None
+        # The user's key is unknown until they sign, so they choose, and the ledger checks it.
+        may_sign_alone = bool(entered) and await rules.can_named_key_sign(draft, token)
     except (WalletError, TimeoutError) as error:
         log.warning("cannot read the account's keys", error=str(error) or "timeout")
         return None
-    if signatures_required == 1:
+    if may_sign_alone and "alone" in entered:
         return None
     await build_actions(page_request).check_limits(draft)
     terms = page_request.terms
@@ -70,7 +73,8 @@ async def render_approval_if_required(
         "approval_prepare.html",
         description=description.with_request(request).with_reference(reference),
         request_text=str(request or ""),
-        required=signatures_required,
+        required=required,
+        may_sign_alone=may_sign_alone,
         reference=reference,
         payee_credential="" if request is None else str(request.badge),
         back=back,

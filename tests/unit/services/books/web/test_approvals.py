@@ -84,6 +84,16 @@ def read_log(bank: ApprovingBank) -> list[tuple[str, str, str]]:
     return [(entry["user"], entry["action"], entry["subject"]) for entry in entries]
 
 
+def test_named_payer_can_skip_approval_within_the_limits(bank: ApprovingBank) -> None:
+    anna, bank.nodes.named_limit_minor = bank.sign_in(ANNA), 5_00
+    form = {"payer": bank.root.account.hex(), "payee": bank.payee.account.hex(), "asset": "USD"}
+    assert "Continue alone" in anna.send("/pay", amount="5", **form).text
+    assert "Sign and pay" in anna.send("/pay", amount="5", alone="yes", **form).text
+    too_large = anna.send("/pay", amount="6", alone="yes", **form).text
+    assert "needs 2 signatures" in too_large
+    assert "Continue alone" not in too_large
+
+
 def test_payment_settles_only_after_second_person_approves(tmp_path: Path, url: str) -> None:
     bank = ApprovingBank(tmp_path, url)
     with bank.serve():
