@@ -386,7 +386,7 @@ class PaymentProcessor:
         delivered, failed, postponed_ids = [], [], []
         for payment in ready:
             result = results.get(payment.row.key)
-            if isinstance(result, DeliveryFailure) and not may_omit_message(payment.message):
+            if isinstance(result, DeliveryFailure) and not may_omit_message(payment):
                 verdict = self._status_for_delivery_failure(payment.row, result)
                 stopped.append(((payment.row, payment.message), verdict))
                 failed.append(payment)

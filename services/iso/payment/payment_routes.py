@@ -37,6 +37,8 @@ class Route:
     """The ordering customer's own ledger account at this bank, if the directory lists one."""
     original_parties: tuple[ScreenedParty, ...] = ()
     """For a return, the parties of the original, who are screened with it."""
+    is_ordered_return: bool = False
+    """Whether compliance officers have ordered this return."""
 
 
 class Routing(Protocol):

@@ -15,7 +15,6 @@ earlier one (`wallet.payment_requests.refund_claims`).
 from functools import partial
 from typing import Final, NamedTuple
 
-from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Return
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -32,6 +31,7 @@ from tallystick.services.iso.payment.books_progress import wait_for_result
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_lookup import SettledPayment, find_indexed_use
 from tallystick.services.iso.payment.refusal_markers import RECORD_TIMEOUT_S
+from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Rejected
@@ -51,9 +51,9 @@ _REFUND_IN_PROGRESS: Final = Verdict(
 )
 
 
-def may_omit_message(message: Message) -> bool:
-    """Return whether this returns a credit without a message, whose bank may have no gateway."""
-    content = message.content
+def may_omit_message(payment: RoutedPayment) -> bool:
+    """Return whether officers return a credit without a message, whose bank may have no gateway."""
+    content = payment.message.content if payment.route.is_ordered_return else None
     return isinstance(content, Return) and content.original.message_id == NO_MESSAGE_ID
 
 

@@ -211,7 +211,7 @@ class DirectoryRouter:
         route = Route(AccountId(original.payer), bank, original=original)
         ordered = find_ordered_returns(snapshot.connection, self._bank, [original.id])
         if (original.payer, original.id) in ordered:
-            return route
+            return replace(route, is_ordered_return=True)
         parties: tuple[ScreenedParty, ...] = ()
         use = find_indexed_use(snapshot, original.payer, original.id)
         if use is None or any(use.request or b""):

@@ -1,6 +1,8 @@
 """A credit with a UETR and no fitting message is unapplied, and blocked until it is screened."""
 
+import re
 import uuid
+from types import SimpleNamespace
 
 import pytest
 
@@ -11,7 +13,8 @@ from tallystick.services.books.compliance.screening.requests import (
     inbound_message_key,
 )
 from tallystick.services.iso.delivery.lost_messages import LostMessages
-from tallystick.services.iso.payment.returns import may_omit_message
+from tallystick.services.iso.payment.returns import NO_MESSAGE_ID, may_omit_message
+from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.store import interbank_store
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
@@ -21,6 +24,7 @@ from tests.books.receiving_bank import (
     open_receiving_bank,
     route_hubs_return,
 )
+from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 from tests.unit.services.iso.statements import open_notifier
 
 
@@ -81,6 +85,19 @@ def test_credit_is_unapplied_and_blocked_until_officers_release_it(gateway, tmp_
     assert (gateway.read_blocked_minor(credit.raw), is_last_credit_unapplied(gateway)) == (0, False)
 
 
+def needs_message(gateway, message):
+    router = DirectoryRouter(gateway.harness.books, gateway.vault, ALDER, lambda: 0)
+    (route,) = gateway.run(router.resolve_routes([message]))
+    return not may_omit_message(SimpleNamespace(message=message, route=route))
+
+
+def test_hub_cannot_exempt_its_return_from_sending_a_message(gateway):
+    text = sample_document("pacs.004.001.09").replace(UETR, gateway.receive("Henrike Aldous").uetr)
+    message = parse_single_message(re.sub("(?<=<OrgnlMsgId>)[^<]+", NO_MESSAGE_ID, text))
+    assert message.content.original.message_id == NO_MESSAGE_ID
+    assert needs_message(gateway, message)
+
+
 def test_officers_can_return_a_credit_without_a_message(gateway):
     credit = pay_without_message(gateway)
     name = f"Payment {credit.uetr}"
@@ -89,7 +106,10 @@ def test_officers_can_return_a_credit_without_a_message(gateway):
     assert gateway.decide_payment(name, "return_payment").status == 303
     gateway.work()
     returned = gateway.read_return(credit)
-    assert (returned.content.amount.minor, may_omit_message(returned)) == (AMOUNT_MINOR, True)
+    assert (returned.content.amount.minor, needs_message(gateway, returned)) == (
+        AMOUNT_MINOR,
+        False,
+    )
     assert route_hubs_return(gateway, credit) == gateway.birch.account
     assert gateway.pay_return(credit)
     gateway.work()
