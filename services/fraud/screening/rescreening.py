@@ -21,6 +21,7 @@ from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.lists import (
     REPORT_INTERVAL_MS,
     Progress,
+    compute_lists_digest,
     list_versions,
     report_progress,
 )
@@ -112,15 +113,17 @@ class BackgroundScreening:
         ) -> list[screening_requests.ScreeningRequest]:
             if not screening_requests.has_unscreened_requests(connection):
                 return []
-            # An incoming payment is screened only here, so it must wait for the current lists.
-            versions = list_versions(connection)
-            up_to_date_banks = [
-                bank
-                for bank, bank_lists in lists.items()
-                if bank_lists.is_current([version for version in versions if version.bank == bank])
-            ]
+            # Incoming and rejected payments are screened only here, so they wait for the lists.
+            versions, banks, incoming_banks = list_versions(connection), [], []
+            for bank, bank_lists in lists.items():
+                in_force = [version for version in versions if version.bank == bank]
+                is_restored = any(version.needs_import for version in in_force)
+                if bank_lists.digest == compute_lists_digest(in_force) and not is_restored:
+                    banks.append(bank)  # even if it has only embargoes
+                if bank_lists.is_current(in_force):
+                    incoming_banks.append(bank)
             return screening_requests.list_unscreened_requests(
-                connection, self._vault, list(lists), up_to_date_banks, REQUEST_PAGE_SIZE
+                connection, self._vault, banks, incoming_banks, REQUEST_PAGE_SIZE
             )
 
         requests = await database.read(read_pending_requests)

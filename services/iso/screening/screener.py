@@ -204,7 +204,9 @@ class MessageScreening:
     def _count_pending(self, connection: Connection, keys: Sequence[bytes]) -> int:
         progress = load_progress(connection, self._bank)
         is_running = progress is not None and self._now_ms() - progress.reported_ms < SILENT_MS
-        return len(find_unscreened_keys(connection, keys)) if is_running else 0
+        count = len(find_unscreened_keys(connection, keys)) if is_running else 0
+        versions = list_versions(connection, self._bank) if count else []
+        return 0 if any(version.needs_import for version in versions) else count
 
 
 def _list_request_keys(payer: bytes, rows: Sequence[MessageRow]) -> list[bytes]:

@@ -10,7 +10,7 @@ from tallystick.services.books.compliance.restores.tables import IDENTITY, RESTO
 from tallystick.services.books.compliance.screening.hits import RESCREEN_MESSAGES, load_hits
 from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
 from tallystick.services.books.compliance.screening.releases import void_signatures
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, REQUESTS, STOPPED
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.store.approvals import decrypt_approvals, save_approvals
 from tallystick.services.books.database.store.case_tables import HEADS
@@ -45,6 +45,7 @@ def reopen_decisions(connection: Connection, vault: Vault, now_ms: int) -> None:
     connection.execute(delete(IDENTITY))
     mark_lists_for_reimport(connection)
     change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES)
+    connection.execute(update(REQUESTS).filter_by(commitment=None).values(is_screened=False))
     connection.execute(update(HITS).values(first_approver=None))
     for bank in connection.scalars(select(HITS.c.bank).distinct()).all():
         _reopen_cleared_hits(connection, vault, bank, now_ms)

@@ -10,6 +10,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
+from tallystick.services.books.compliance.restores.reopening import reopen_decisions
 from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.requests import (
     ScreeningRequest,
@@ -275,3 +276,19 @@ def test_list_is_in_force_only_after_attested_and_pending_payments_are_checked(t
         pass_deadline(gateway)
         pass_deadline(gateway)
         assert is_in_force(gateway)
+
+
+def test_rejection_after_a_restore_waits_for_the_lists(tmp_path):
+    def report_rejections():
+        gateway.screen()
+        return [report_rejection(gateway, raw) for raw in payments]
+
+    with open_receiving_bank(tmp_path) as gateway:
+        name = "Halvard Isenkrau"  # whom only an import after the backup has listed
+        payments = [prepare_payment(gateway, name, 1_00)]
+        gateway.screen()
+        gateway.run(gateway.database.write(reopen_decisions, gateway.vault, gateway.ledger.now_ms))
+        payments += [prepare_payment(gateway, resent, 1_00) for resent in (name, "Marta Quill")]
+        assert report_rejections() == ["PDNG", "PDNG", "PDNG"]
+        gateway.bank.import_name(name)
+        assert report_rejections() == ["PDNG", "PDNG", "RJCT"]
