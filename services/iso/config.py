@@ -61,6 +61,10 @@ class IsoConfig:
     """The ledger account to pay from, as 40 hex digits. If empty, the bank's root account is
     used.
     """
+    former_accounts: tuple[str, ...] | None = None
+    """The accounts that the gateway has paid from before. If this is set, even to `[]`, payments
+    from the bank's other accounts are not checked for duplicates.
+    """
     folder: Path = Path("messages")
     """This instance's message folder. Files are read from its subfolder `in`. Responses are written
     to `out`, messages of incoming payments to `received`, and entry notifications to `booked`.
@@ -183,6 +187,8 @@ def _find_config_errors(config: IsoConfig) -> list[str]:
             errors.append(f"bank_codes.{code}: {bic!r} is not a BIC, such as DEUTDEFF")
     if config.account and not _ACCOUNT.fullmatch(config.account):
         errors.append(f"account: {config.account!r} is not an account (40 hex digits)")
+    if not all(map(_ACCOUNT.fullmatch, config.former_accounts or ())):
+        errors.append("former_accounts: each account must have 40 hex digits")
     duration_fields = ("answer_s", "open_after_s", "valid_for_s", "give_up_s", "queue_for_s")
     errors += [
         f"{name} must be at least 1" for name in duration_fields if getattr(config, name) < 1

@@ -329,6 +329,15 @@ def _check_periods(config: IsoConfig, wallet: Wallet) -> None:
         )
 
 
+def _build_duplicate_check(config: IsoConfig, wallet: Wallet, reporter: Reporter) -> DuplicateCheck:
+    books = reporter.books
+    if config.former_accounts is None:
+        return DuplicateCheck(wallet, books, OtherAccounts(wallet, books, reporter.bank))
+    check = DuplicateCheck(wallet, books)
+    check.former_accounts = [AccountId(bytes.fromhex(text)) for text in config.former_accounts]
+    return check
+
+
 def _build_ledger_components(
     config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault
 ) -> Ledger:
@@ -338,7 +347,7 @@ def _build_ledger_components(
     hold_for_ms = (config.hold_for_s * 1_000 or longest_ms) if config.may_wait else None
     books = reporter.books
     rules = NetworkRules(wallet, reporter.bank)
-    duplicate_check = DuplicateCheck(wallet, books, OtherAccounts(wallet, books, reporter.bank))
+    duplicate_check = _build_duplicate_check(config, wallet, reporter)
     agent = reporter.by.agent
     customers = CustomerCheck(books, vault, reporter.bank, agent, config.limits, wallet.now_ms)
     customers.warn_of_unknown_assets(wallet.terms.exponents)

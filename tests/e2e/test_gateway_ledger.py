@@ -8,6 +8,7 @@ import uuid
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
@@ -25,9 +26,12 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.http_client import OutboxClient, download_outbox
+from tallystick.services.iso.messages.payment_status import RECALLED
 from tallystick.services.iso.payment import books_progress
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.testing import RunningNetwork, running_network
@@ -384,15 +388,17 @@ async def test_refund_with_account_bound_token_fails_if_returns_cannot_be_checke
         assert await customer.refund(payment)
 
 
-@pytest.mark.parametrize("is_denied", [True, False])
-async def test_refund_without_books_finds_a_return_from_any_account_or_sends_nothing(
-    net, shop_credentials, uetr, monkeypatch, is_denied
+@pytest.mark.parametrize("fault", ["false", "down", "denied"])
+async def test_refund_finds_a_return_from_any_account_despite_the_books(
+    net, shop_credentials, uetr, monkeypatch, fault
 ):
     key, account, _ = shop_credentials
     other = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
     await asyncio.to_thread(net.fund, other, "20.00", "EUR")
-    error = Denied("", RejectReason.FORBIDDEN) if is_denied else Unreachable("It is down.")
-    monkeypatch.setattr(BooksClient, "fetch_returned_amount", AsyncMock(side_effect=error))
+    errors = {"denied": Denied("", RejectReason.FORBIDDEN), "down": Unreachable("It is down.")}
+    no_return = SimpleNamespace(settled_minor="0", pending_minor="0")
+    fetch = AsyncMock(side_effect=errors.get(fault), return_value=no_return)
+    monkeypatch.setattr(BooksClient, "fetch_returned_amount", fetch)
     async with (
         net.wallet("bank-a", other, key) as gateway,
         net.wallet("bank-a", account, key) as customer,
@@ -403,10 +409,36 @@ async def test_refund_without_books_finds_a_return_from_any_account_or_sends_not
         assert await gateway.pay(payment.counterparty, "20.00", "EUR", id=return_id)
         with monkeypatch.context() as patch:
             patch.setattr(bank_accounts, "ACCOUNTS_MAX", 1)
-            for wallet in (shop, customer):
+            for wallet in (shop, customer) if fault == "down" else ():
                 with pytest.raises(Unreachable):
                     await wallet.refund(payment)
         assert (await customer.refund(payment)).amount_minor == 30_00
+
+
+async def test_refund_with_bound_token_needs_no_books(net, shop_credentials, uetr, monkeypatch):
+    async with Wallet.connect(net.file, *shop_credentials) as shop:
+        payment = await receive_payment(net, shop, uetr)
+        error = Denied("", RejectReason.FORBIDDEN)
+        monkeypatch.setattr(BooksClient, "fetch_returned_amount", AsyncMock(side_effect=error))
+        assert await shop.refund(payment)
+
+
+async def test_customer_cannot_stop_a_return_or_a_recall_by_using_its_id(
+    net, reviewer, shop_credentials, gateway_dir, books, uetr
+):
+    key, account, _ = shop_credentials
+    await asyncio.to_thread(net.fund, account, "1.01", "EUR")
+    recalled = str(uuid.uuid4())
+    async with net.wallet("bank-a") as bank, net.wallet("bank-a", account, key) as customer:
+        await receive_payment(net, bank, uetr)
+        assert await customer.pay(reviewer, "1", "EUR", id=derive_payment_id("pacs.004", uetr))
+        id_ = derive_payment_id("pacs.008", recalled)
+        assert await customer.pay(reviewer, "0.01", "EUR", id=id_)
+    await wait_until_indexed(net)
+    async with run_gateway(gateway_dir, books=books) as hub:
+        assert await hub.answers(build_message(uetr, RETURN, "1.00")) == ["ACSC"]
+    async with run_gateway(gateway_dir) as hub:
+        assert "CNCL" in await hub.answers(build_message(recalled), build_message(recalled, RECALL))
 
 
 @pytest.mark.parametrize("source", ["validators", "books", "nobody"])
@@ -437,8 +469,32 @@ async def test_payment_from_an_unrecorded_account_is_not_repeated(
         assert await hub.answers(build_message(paid, "pacs.028.001.03")) == ["PDNG"]
         await wait_until_indexed(net)
         statuses = await hub.answers(*map(build_message, uetrs))
-    assert statuses == ["PDNG" if source == "nobody" else "ACSC"] * 3
+    assert sorted(statuses) == ["PDNG" if source == "nobody" else "ACSC", "PDNG", "PDNG"]
     assert await fetch_payee_balance(net) == balance + (0 if source == "nobody" else 1_00)
+
+
+async def test_listed_former_accounts_decide_statuses(net, shop_credentials, gateway_dir, uetr):
+    key, account, _ = shop_credentials
+    await asyncio.to_thread(net.fund, account, "2.00", "EUR")
+    recalled, unrelated = str(uuid.uuid4()), str(uuid.uuid4())
+    async with net.wallet("bank-a", account, key) as former:
+        for paid in (uetr, unrelated):
+            id_ = derive_payment_id("pacs.008", paid)
+            assert await former.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
+        refusals = {derive_payment_id("pacs.008", recalled): RECALLED}
+        await RefusalRecorder(former, DuplicateCheck(former, None), 20_000, None).record(
+            refusals, former.now_ms()
+        )
+    balance, file = await fetch_payee_balance(net), gateway_dir / "iso.toml"
+    file.write_text(f'former_accounts = ["{account.hex()}"]\n{file.read_text()}')
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(build_message(uetr)) == ["ACSC"]
+        assert await hub.answers(build_message(recalled)) == [f"RJCT {RECALLED.reason}"]
+    assert await fetch_payee_balance(net) == balance
+    file.write_text(file.read_text().replace(f'["{account.hex()}"]', "[]"))
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(build_message(unrelated)) == ["ACSC"]
+    assert await fetch_payee_balance(net) == balance + 1_00
 
 
 async def test_incoming_return_cannot_be_returned(net, gateway_dir, books, uetr):

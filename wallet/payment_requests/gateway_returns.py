@@ -10,7 +10,7 @@ import asyncio
 import time
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Literal, NamedTuple, TypeAlias
 
 from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.payment_details import extract_payment
@@ -34,6 +34,11 @@ from tallystick.wallet.reads.bank_accounts import fetch_funded_accounts
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore
 from tallystick.wallet.submission.validator_lookups import needs_relay
 from tallystick.wallet.verification.settlement_accounts import fetch_settlement_account
+
+_Scope: TypeAlias = Literal["pooled", "reported", "all"]
+"""The accounts to search: the root and settlement accounts, those in which the validators report a
+return or a claim, or all. Only the last covers the newest claims, with many more requests.
+"""
 
 
 class ReturnedAmount(NamedTuple):
@@ -88,36 +93,39 @@ async def _fetch_returns_from_other_accounts(
     wallet: PayingWallet, payment: Entry, min_height: int
 ) -> ReturnedAmount:
     """Return how much of a payment a gateway that pays from another account has sent back."""
-    proven_amount = await _fetch_proven_return(wallet, payment, min_height, in_all_accounts=False)
+    proven_amount = await _fetch_proven_return(wallet, payment, min_height, "pooled")
     if proven_amount is not None and any(proven_amount):
         return proven_amount
-    failure: Unreachable | NotAccepted = Unreachable(
-        "Cannot check whether the bank has returned this payment, so nothing was refunded.",
-        hint="List a current books service in network.json, and use a token that may read it.",
-    )
+    reported_amount, is_reported = ReturnedAmount(), False
+    outage: Unreachable | NotAccepted | None = None
     if wallet.books.known:
         try:
             with suppress(Denied, NotFound):  # a token that may only submit, or an older release
                 response = await wallet.books.fetch_returned_amount(
                     wallet.account, payment.payment_place, min_height
                 )
-                return ReturnedAmount(int(response.settled_minor), int(response.pending_minor))
+                reported_amount = ReturnedAmount(
+                    int(response.settled_minor), int(response.pending_minor)
+                )
+                is_reported = True
         except (Unreachable, NotAccepted) as error:
-            failure = error
-    if proven_amount is not None:
-        proven_amount = await _fetch_proven_return(
-            wallet, payment, min_height, in_all_accounts=True
-        )
-    if proven_amount is None:
-        raise failure
+            outage = error
+    # The last check before a refund has a `min_height`, and does not rely on the books.
+    if proven_amount is not None and (min_height or not is_reported):
+        scope: _Scope = "reported" if is_reported else "all"
+        proven_amount = await _fetch_proven_return(wallet, payment, min_height, scope)
+    if proven_amount is None and outage is not None:
+        raise outage
+    if proven_amount is None or sum(proven_amount) <= sum(reported_amount):
+        return reported_amount
     return proven_amount
 
 
 async def _fetch_proven_return(
-    wallet: PayingWallet, payment: Entry, min_height: int, *, in_all_accounts: bool
+    wallet: PayingWallet, payment: Entry, min_height: int, scope: _Scope
 ) -> ReturnedAmount | None:
-    """Return how much of a payment the bank has sent back from its root or settlement account, or
-    from any account. Return None if the token may not look this up, or the validators cannot tell.
+    """Return how much of a payment the bank has sent back from the accounts in `scope`.
+    Return None if the token may not look this up, or the validators cannot tell.
     """
     timeouts = wallet.endpoints.patience
     try:
@@ -127,7 +135,7 @@ async def _fetch_proven_return(
             if time.monotonic() > deadline_s:
                 raise Unreachable("The refund was not sent, because the validators are behind.")
             await asyncio.sleep(timeouts.pause_s)
-        if in_all_accounts:
+        if scope != "pooled":
             accounts = await fetch_funded_accounts(wallet.reader, wallet.terms.chain, bank)
             if accounts is None:
                 return None
@@ -137,9 +145,13 @@ async def _fetch_proven_return(
                 wallet.endpoints, wallet.checker, bank, timeouts.unreachable_s
             )
             accounts = [root, settlement or root]
+        first_id = derive_return_ids(payment.id)[0]
+        ids = first_id, derive_claim_id(*parse_position(payment.place), first_id)
         amounts = [
             await _fetch_account_return(wallet, payment, account)
             for account in sorted(set(accounts) - {wallet.account})
+            if scope != "reported"
+            or await wallet.used_ids.find_reported_id(account, ids, timeouts.unreachable_s)
         ]
     except UsedBefore:
         raise

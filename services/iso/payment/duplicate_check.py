@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from datetime import date
 from typing import Final
 
+from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.proofs.outcome_checks import moved_amount
 from tallystick.network.proofs.payment_details import extract_payment
@@ -55,6 +56,8 @@ LOOKUP_TIMEOUT_S: Final = 5.0
 """Timeout for one lookup on the nodes."""
 CONCURRENT_LOOKUPS_MAX: Final = 16
 """Maximum number of concurrent lookups, for ids that need an individual query."""
+CLEARED_IDS_MAX: Final = 4_000
+"""Number of ids for which other accounts' payments are remembered to be unrelated."""
 
 _LEFT_QUEUE: Final = (RejectReason.REVOKED, RejectReason.NOT_FUNDED)
 _BOOKS_BEHIND: Final = Verdict(
@@ -87,7 +90,7 @@ class EarlierTransaction:
     """For an unknown result, the final status that f+1 validators remember without a receipt."""
     other_payments: tuple["EarlierTransaction", ...] = ()
     """For an unknown result, what the bank's other accounts have paid, or may still pay, with this
-    UETR. A customer can use any UETR, so only the message shows whether it is the same payment.
+    UETR. A customer can use any UETR, so none of them determines a payment's status.
     """
 
     @property
@@ -115,6 +118,8 @@ class DuplicateCheck:
         self._wallet = wallet
         self._books = books
         self._other_accounts = other_accounts
+        self.cleared_ids = BoundedCache[bytes, None](limit=CLEARED_IDS_MAX)
+        """Ids whose `other_payments` differ from the stored message. They stop no recall."""
         self.former_accounts: Sequence[AccountId] = ()
         self.load_former_accounts: Callable[[], Awaitable[list[AccountId]]] | None = None
         """Called before each lookup until it succeeds. See `FormerAccounts.synchronize`."""
@@ -151,6 +156,7 @@ class DuplicateCheck:
         self, ids: Sequence[bytes]
     ) -> dict[bytes, EarlierTransaction]:
         """Return an unknown result for each id that another account of the bank may have paid."""
+        ids = [id_ for id_ in ids if id_ not in self.cleared_ids]
         if not ids or self._other_accounts is None:
             return {}
         try:
@@ -159,7 +165,11 @@ class DuplicateCheck:
             return dict.fromkeys(ids, unknown_result(str(error)))
         own_accounts = {self._wallet.account, *self.former_accounts}
         payments: dict[bytes, tuple[EarlierTransaction, ...]] = {}
-        for payer in payers - own_accounts:
+        results = {}
+        for payer in sorted(payers - own_accounts):
+            result = unknown_result(
+                f"Account {payer.hex()} may have paid this UETR. Set former_accounts in iso.toml."
+            )
             ids_by_attempt = {id_: id_ for id_ in ids}
             while ids_by_attempt:
                 uses = await self._look_up_in_account(list(ids_by_attempt), payer)
@@ -171,8 +181,8 @@ class DuplicateCheck:
                             ids_by_attempt[next_id] = id_
                     elif use.payee not in own_accounts:  # that would only fund the payment
                         payments[id_] = (*payments.get(id_, ()), use)
-        result = unknown_result("Another account of this bank may have paid with this UETR.")
-        return {id_: replace(result, other_payments=uses) for id_, uses in payments.items()}
+                        results[id_] = replace(result, other_payments=payments[id_])
+        return results
 
     async def fetch_missed_value_dates(self, ids: Sequence[bytes]) -> dict[bytes, date | None]:
         """Return the value date that the ledger records as missed for each of these payments.
@@ -191,9 +201,10 @@ class DuplicateCheck:
     ) -> dict[bytes, EarlierTransaction]:
         if ids and account is None and self.load_former_accounts is not None:
             try:
-                self.former_accounts = await self.load_former_accounts()
+                recorded = await self.load_former_accounts()
             except OperationalError as error:
                 return dict.fromkeys(ids, unknown_result(str(error)))
+            self.former_accounts = sorted({*self.former_accounts, *recorded})
             self.load_former_accounts = None
         if account or not self.former_accounts:
             return await self._look_up_in_account(ids, account or self._wallet.account)

@@ -79,16 +79,12 @@ class LedgerStatus:
         contested = [
             item for item in payments if item[0].key in used and used[item[0].key].other_payments
         ]
-        for row, _, _, amount in await self.resolve_payments(contested):
-            matches = [
-                other
-                for other in used[row.key].other_payments
-                if other.is_unknown or Amount(other.asset or "", other.amount_minor or 0) == amount
-            ]
-            if not matches:
+        for row, _, route, amount in await self.resolve_payments(contested):
+            others = used[row.key].other_payments
+            # A signed payment has already passed this check.
+            if row.signed or not any(_may_be_same(other, route, amount) for other in others):
+                self._duplicate_check.cleared_ids.put(row.key, None)
                 del used[row.key]
-            elif matches[0].verdict.status == SETTLED and row.signed is None:
-                used[row.key] = matches[0]
         return used
 
     async def resolve_statuses(
@@ -137,6 +133,19 @@ class LedgerStatus:
             ]
         routes = await self._routing.resolve_routes(messages)
         return list(zip((row for row, _ in payments), messages, routes, amounts, strict=True))
+
+
+def _may_be_same(
+    other: EarlierTransaction, route: Route | Verdict, amount: Amount | Verdict
+) -> bool:
+    """Return whether another account's payment may be this one. Only a return's payee is certain,
+    because the payee directory may have changed.
+    """
+    if other.is_unknown:
+        return True
+    if isinstance(route, Route) and route.original and route.payee != other.payee:
+        return False
+    return Amount(other.asset or "", other.amount_minor or 0) == amount
 
 
 def _decode_amount_and_payee(raw: bytes) -> tuple[Amount, bytes]:
