@@ -334,7 +334,7 @@ def replay(config: Config = DEFAULT_CONFIG, as_json: Json = False) -> None:
         f"The features or scores of payments {first} to {last} differ from the recorded ones."
         for first, last in mismatches
     ]
-    unverifiable = sum(scored_range.payments for scored_range in result.unverifiable)
+    unverifiable = result.unverifiable
     verified = result.payments - unverifiable
     success_message = (
         f"{verified:,} payments have the same features and scores as recorded, bit for bit."

@@ -3,8 +3,8 @@ features and scores with the recorded digests.
 """
 
 from bisect import bisect_right
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -21,11 +21,18 @@ from tallystick.services.books.queries.index_ranges import administrative_condit
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model
-from tallystick.services.fraud.payment_customers import LATEST
-from tallystick.services.fraud.payment_record import ObservedPayment
+from tallystick.services.fraud.payment_record import ObservedPayment, Party
 from tallystick.services.fraud.payment_source import iter_payment_batches
-from tallystick.services.fraud.score_recorder import ScoreDigest, ScoredRange, read_scored_ranges
-from tallystick.services.fraud.scorer import PaymentScorer
+from tallystick.services.fraud.score_recorder import (
+    ScoreChecksum,
+    ScoreDigest,
+    ScoredRange,
+    compute_checksum,
+    count_links,
+    read_checksums,
+    read_scored_ranges,
+)
+from tallystick.services.fraud.scorer import PaymentScorer, ScoredPayment
 from tallystick.services.fraud.settings_log import SettingsLog
 
 ModelLoader = Callable[[bytes], TrainedTrees | None]
@@ -41,8 +48,8 @@ class FraudReplayResult(Struct, frozen=True):
     models: int
     differ: tuple[ScoredRange, ...]
     """The recorded ranges that the replay did not reproduce."""
-    unverifiable: tuple[ScoredRange, ...] = ()
-    """Further such ranges, whose input an erasure, an unlink or a late message has changed."""
+    unverifiable: int = 0
+    """Number of scores in other ranges that an erasure, an unlink or a late message has changed."""
 
 
 def make_model_loader(folder: Path) -> ModelLoader:
@@ -65,42 +72,101 @@ async def replay_scores(
         if not recorded_ranges or scored_range.after >= recorded_ranges[-1].until:
             recorded_ranges.append(scored_range)
     settings = settings or SettingsLog()
-    rescorer = _Rescorer(recorded_ranges, model_loader)
     by_customer = any(scored_range.by_customer for scored_range in recorded_ranges)
-    changed_from = await books.run_query(_find_first_changed_position) if by_customer else LATEST
+    changes = await books.run_query(_load_input_changes) if by_customer else _InputChanges()
+    rescorer = _Rescorer(recorded_ranges, model_loader, changes)
     async for payments in iter_payment_batches(books, _BATCH_SIZE, with_parties=by_customer):
-        erased = (payment.position for payment in payments if payment.has_erased_party)
-        changed_from = min(changed_from, next(erased, LATEST))
+        if by_customer and payments:
+            span = payments[0].position, payments[-1].position
+            changes.recorded = await books.database.read(read_checksums, *span)
         rescorer.rescore(list(map(settings.apply, payments)))
         if not rescorer.pending_ranges:
             break
-    mismatches, unverifiable = list[ScoredRange](), list[ScoredRange]()
+    mismatches, unverifiable = list[ScoredRange](), 0
     for recorded, digest in zip(recorded_ranges, rescorer.digests, strict=True):
         if replace(recorded, by_customer=True) != digest.to_range():
-            has_changed = recorded.by_customer and recorded.until >= changed_from
-            (unverifiable if has_changed else mismatches).append(recorded)
+            explained = rescorer.explained[recorded]
+            if explained[True] and not explained[False] and recorded.payments == digest.payments:
+                unverifiable += explained[True]
+            else:
+                mismatches.append(recorded)
     return FraudReplayResult(
         sum(scored_range.payments for scored_range in recorded_ranges),
         len({scored_range.model for scored_range in recorded_ranges}),
         tuple(mismatches),
-        tuple(unverifiable),
+        unverifiable,
     )
 
 
-def _find_first_changed_position(snapshot: ReadSnapshot) -> int:
-    """Return from where late messages, or links that were removed, have changed the input."""
+class _InputChanges:
+    """Tracks whose history has changed since it was scored, up to the replay's position."""
+
+    def __init__(self, late_positions: Collection[int] = (), has_unlink: bool = False) -> None:
+        self.recorded: Mapping[tuple[int, int], ScoreChecksum] = {}
+        self._late_positions, self._has_unlink = late_positions, has_unlink
+        self._keys: set[bytes] = set()
+        # An erasure also removes which counterparty and which ledger account a payment had.
+        self._has_lost_counterparty = self._has_lost_account = False
+
+    def explain_differences(
+        self, payments: Sequence[ObservedPayment], scores: Sequence[ScoredPayment]
+    ) -> Iterator[bool]:
+        """Yield, for each score that differs from its record, whether a change explains that."""
+        by_leg = {(scored.payment.position, scored.payment.leg): scored for scored in scores}
+        for payment in payments:
+            key = payment.position, payment.leg
+            recorded = self.recorded.get(key)
+            if payment.has_erased_party or payment.position in self._late_positions:
+                by_party = payment.between_parties()
+                self._keys |= {payment.payer, payment.payee, by_party.payer, by_party.payee}
+            if payment.has_erased_party and payment.result.is_new:
+                self._has_lost_counterparty = True
+                self._has_lost_account |= not recorded or recorded.links != count_links(payment)
+            if (scored := by_leg.get(key)) is None:
+                continue
+            replayed = compute_checksum(scored)
+            if recorded is None:
+                yield False
+            elif recorded.features != replayed.features:
+                yield (
+                    (self._has_unlink and recorded.links[0] > replayed.links[0])
+                    or self._is_affected(payment.payer, payment.payer_party)
+                    or (
+                        recorded.payer_features == replayed.payer_features
+                        and self._is_affected(payment.payee, payment.payee_party)
+                    )
+                )
+            elif recorded.score != replayed.score:  # The online model learns from every customer.
+                yield scored.model.digest == DIGEST and bool(self._keys or self._has_unlink)
+
+    def _is_affected(self, account: bytes, party: Party | None) -> bool:
+        party = party or Party(account, account)
+        if not self._keys.isdisjoint((party.key, *party.linked)):
+            return True
+        if party.is_customer:
+            return self._has_lost_account and party.account is not None
+        return self._has_lost_counterparty
+
+
+def _load_input_changes(snapshot: ReadSnapshot) -> _InputChanges:
     payments = snapshot.tables.payments.c
     is_unlink = administrative_condition(snapshot), payments.kind == NUMBER_BY_KIND[UnlinkCustomer]
-    if snapshot.connection.scalar(select(func.count()).where(*is_unlink, payments.reason == 0)):
-        return 0
-    first_late = select(func.min(LATE_MESSAGES.c.position)).where(LATE_MESSAGES.c.is_monitored)
-    return snapshot.connection.scalar(first_late) or LATEST
+    unlinks = snapshot.connection.scalar(
+        select(func.count()).where(*is_unlink, payments.reason == 0)
+    )
+    late = select(LATE_MESSAGES.c.position).where(LATE_MESSAGES.c.is_monitored)
+    return _InputChanges(set(snapshot.connection.scalars(late)), bool(unlinks))
 
 
 class _Rescorer:
     """Scores past payments again, and recomputes the hash of each recorded range of scores."""
 
-    def __init__(self, recorded: Sequence[ScoredRange], model_loader: ModelLoader) -> None:
+    def __init__(
+        self, recorded: Sequence[ScoredRange], model_loader: ModelLoader, changes: _InputChanges
+    ) -> None:
+        self.explained = {scored_range: Counter[bool]() for scored_range in recorded}
+        """The number of differing scores in each range, by whether a change explains them."""
+        self._changes = changes
         self.digests = [
             ScoreDigest(scored_range.after, scored_range.model) for scored_range in recorded
         ]
@@ -119,8 +185,10 @@ class _Rescorer:
             for payment in payments[:start]:
                 self._scorer.update_without_scoring(payment)
             self._scorer.set_models(self._model_loader(recorded_range.model), shadow=None)
+            scores = self._scorer.process_payments(payments[start:end]) if start < end else []
+            explained = self._changes.explain_differences(payments[:end], scores)
+            self.explained[recorded_range].update(explained)
             if start < end:
-                scores = self._scorer.process_payments(payments[start:end])
                 digest.add(scores, payments[end - 1].position)
             payments = payments[end:]
             if payments or digest.until == recorded_range.until:

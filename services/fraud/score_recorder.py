@@ -8,7 +8,9 @@ a crash the service resumes from that position, so no alert is duplicated or mis
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from hashlib import sha256
+from itertools import compress
 from typing import Any, Final
+from zlib import crc32
 
 import msgspec
 from msgspec import Struct
@@ -21,12 +23,13 @@ from tallystick.services.books.database.store.fraud_dispositions import has_frau
 from tallystick.services.books.database.store.fraud_tables import (
     HEALTH,
     NOTICES,
+    SCORE_CHECKSUMS,
     SCORED_RANGES,
     Health,
     lock_scores,
 )
 from tallystick.services.db.changes import Topic, announce
-from tallystick.services.fraud.features import feature_values
+from tallystick.services.fraud.features import NAMES, feature_values
 from tallystick.services.fraud.in_flight_store import delete_in_flight
 from tallystick.services.fraud.late_messages import expect_messages
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
@@ -44,6 +47,9 @@ officer no new information.
 """
 _BATCH_SIZE: Final = 500
 _ENCODER: Final = msgspec.msgpack.Encoder()
+_IS_PAYER_FEATURE: Final = [
+    not name.startswith(("payee_", "comes_back", "pair_returned")) for name in NAMES
+]
 
 
 class RecordedScoresLost(Exception):
@@ -65,6 +71,32 @@ class ScoredRange(Struct, frozen=True):
     payments: int
     digest: bytes
     by_customer: bool | None = None
+
+
+class ScoreChecksum(Struct, frozen=True, array_like=True, gc=False):
+    """One score with checksums of its features. It identifies no customer."""
+
+    position: int
+    leg: int
+    links: tuple[int, ...]
+    """The number of linked keys of the payer, and of the payee."""
+    payer_features: int
+    features: int
+    score: int
+
+
+def count_links(payment: ObservedPayment) -> tuple[int, ...]:
+    """Return `ScoreChecksum.links` for a payment."""
+    payer, payee = payment.payer_party, payment.payee_party
+    return len(payer.linked) if payer else 0, len(payee.linked) if payee else 0
+
+
+def compute_checksum(scored: ScoredPayment) -> ScoreChecksum:
+    """Return what a replay compares for one payment."""
+    payment, values = scored.payment, feature_values(scored.features, scored.model.feature_version)
+    payer_values = list(compress(values, _IS_PAYER_FEATURE))
+    sums = crc32(_ENCODER.encode(payer_values)), crc32(_ENCODER.encode(values))
+    return ScoreChecksum(payment.position, payment.leg, count_links(payment), *sums, scored.score)
 
 
 class ScoreDigest:
@@ -111,6 +143,7 @@ class ResultBuffer:
         self.fraud_alerts: list[dict[str, Any]] = []
         self.rule_alerts: list[NewAlert] = []
         self.scored_ranges: dict[int, ScoredRange] = {}
+        self.checksums: list[ScoreChecksum] = []
         self.ordered: list[int] = []
         """The digest suffixes of the payments that are no longer in flight."""
         self.without_message: list[ObservedPayment] = []
@@ -132,6 +165,7 @@ class ResultBuffer:
         ):
             score_digest = self._score_digest = ScoreDigest(self.until, model)
         score_digest.add(scores, until)
+        self.checksums += map(compute_checksum, scores)
         self.until = until
         self.scored_ranges[score_digest.after] = score_digest.to_range()
 
@@ -169,7 +203,7 @@ class ResultBuffer:
     def mark_written(self) -> None:
         """Clear the buffer after a successful `write`."""
         self.fraud_alerts, self.scored_ranges, self.written_until = [], {}, self.until
-        self.rule_alerts, self.ordered, self.without_message = [], [], []
+        self.rule_alerts, self.ordered, self.without_message, self.checksums = [], [], [], []
 
     def follow(self, recorded_until: int) -> None:
         """Discard the buffer if another instance has recorded all of it.
@@ -224,6 +258,10 @@ def write_results(
         connection.execute(delete(SCORED_RANGES).where(SCORED_RANGES.c.after == scored_range.after))
         connection.execute(insert(SCORED_RANGES), msgspec.structs.asdict(scored_range))
         announce(connection, Topic.SCORES)
+    if buffer.checksums:
+        after, encoded = buffer.written_until, _ENCODER.encode(buffer.checksums)
+        connection.execute(delete(SCORE_CHECKSUMS).where(SCORE_CHECKSUMS.c.after >= after))
+        connection.execute(insert(SCORE_CHECKSUMS), {"after": after, "checksums": encoded})
     connection.execute(delete(HEALTH))
     row = {"number": 1, "told_ms": now_ms, "health": msgspec.json.encode(health)}
     connection.execute(insert(HEALTH), row)
@@ -233,6 +271,20 @@ def read_recorded_position(connection: Connection) -> int:
     """Return the position up to which scores have been recorded."""
     position = connection.scalar(select(func.max(SCORED_RANGES.c.until)))
     return BEFORE_ALL if position is None else int(position)
+
+
+def read_checksums(
+    connection: Connection, first: int, last: int
+) -> dict[tuple[int, int], ScoreChecksum]:
+    """Return at least the checksums from one position to another, by position and leg."""
+    after = SCORE_CHECKSUMS.c.after
+    start = connection.scalar(select(func.coalesce(func.max(after), first)).where(after < first))
+    query = select(SCORE_CHECKSUMS.c.checksums).where(after.between(start, last)).order_by(after)
+    return {
+        (checksum.position, checksum.leg): checksum
+        for encoded in connection.scalars(query)
+        for checksum in msgspec.msgpack.decode(encoded, type=list[ScoreChecksum])
+    }
 
 
 def read_scored_ranges(connection: Connection) -> list[ScoredRange]:

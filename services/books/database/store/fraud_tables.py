@@ -103,6 +103,14 @@ SCORED_RANGES: Final = Table(
 is NULL if an earlier release scored them by ledger account.
 """
 
+SCORE_CHECKSUMS: Final = Table(
+    "fraud_score_checksums",
+    STORE_METADATA,
+    Column("after", Number, primary_key=True, autoincrement=False),
+    Column("checksums", LargeBinary, nullable=False),
+)
+"""A `ScoreChecksum` for each payment after a position, to find those that differ in a range."""
+
 LATE_MESSAGES: Final = Table(
     "fraud_late_messages",
     STORE_METADATA,

@@ -4,6 +4,9 @@ import pytest
 from sqlalchemy import update
 
 from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import Appoint, UnlinkCustomer
+from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENTS
 from tallystick.services.books.database.store.fraud_tables import SCORED_RANGES
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.fraud.feature_settings import FeatureSettings
@@ -39,7 +42,7 @@ async def bank(database, tmp_path):
 
 async def replay(bank) -> tuple[int, int]:
     result = await replay_scores(bank.books, lambda _: CountingModel())
-    return len(result.differ), len(result.unverifiable)
+    return len(result.differ), result.unverifiable
 
 
 async def test_scores_cases_and_training_use_the_customer_s_own_history(bank):
@@ -73,10 +76,50 @@ async def test_replay_verifies_scores_by_account_and_reports_erased_input(bank):
     await bank.pay(make_order(ERIKA, 10))
     assert (model.counts, await replay(bank)) == ([1, 1], (0, 0))
 
-    (person,) = bank.vault.search_persons(ERIKA[1])
+    await erase(bank, ERIKA)
+    assert await replay(bank) == (0, 1)
+
+
+async def erase(bank, customer):
+    (person,) = bank.vault.search_persons(customer[1])
     subject = (await load_subject_data(bank.books, KINDS, person)).subject
     await erase_subject(bank.books, KINDS, subject, wait_s=0)
-    assert await replay(bank) == (0, 1)
+
+
+@pytest.mark.parametrize("change", ["erasure", "erasure with account", "unlink", "late message"])
+async def test_changed_input_excuses_only_the_affected_scores(bank, change):
+    if change == "erasure with account":
+        await bank.screening.name(bank.checking, *ERIKA)
+    bank.link_accounts()
+    late, other = make_order(BAKER, 900, ERIKA), make_order(MAX, 10)
+    await bank.settle_incoming(late)
+    await bank.pay(make_order(ERIKA, 10), other, make_order(MAX, 20))
+    await bank.pay(*(bank.make_payment(payer, 5_00) for payer in (bank.savings, bank.checking)))
+    assert await replay(bank) == (0, 0)
+    if change == "unlink":
+        reviewers = [bank.ledger.open(ALDER) for _ in range(2)]
+        accounts = tuple(sorted(reviewer.account for reviewer in reviewers))
+        bank.change(Appoint, deciders=accounts, two_above=(), replaces=ZERO)
+        for level in (8, 9):
+            bank.ledger.raise_level(level)
+        for reviewer in reviewers:
+            bank.ledger.seal(bank.sign(UnlinkCustomer, reviewer, holder=bank.savings.account))
+        await bank.catch_up()
+    elif change == "late message":
+        await bank.store_incoming(late)
+        await bank.stream.monitor_late_messages()
+    else:
+        await erase(bank, ERIKA)
+    differ, unverifiable = await replay(bank)
+    assert differ == 0
+    assert unverifiable == 1 if change == "unlink" else unverifiable > 0
+
+    other_model = CountingModel()
+    other_model.score_batch = lambda rows: [1] * len(rows)
+    assert (await replay_scores(bank.books, lambda _: other_model)).differ
+    statement = update(CUSTOMER_PAYMENTS).filter_by(id=other.id).values(person=bytes(16))
+    await bank.database.write(lambda connection: connection.execute(statement).rowcount)
+    assert await replay(bank) == (1, 0)
 
 
 @pytest.mark.parametrize("with_state", [True, False])

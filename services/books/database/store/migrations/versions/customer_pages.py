@@ -15,6 +15,11 @@ def upgrade() -> None:
     op.create_index("compliance_alerts_customer", "compliance_alerts", ["customer"])
     op.add_column("fraud_stretches", sa.Column("by_customer", sa.Boolean))
     op.create_table(
+        "fraud_score_checksums",
+        sa.Column("after", _NUMBER, primary_key=True, autoincrement=False),
+        sa.Column("checksums", sa.LargeBinary, nullable=False),
+    )
+    op.create_table(
         "fraud_late_messages",
         sa.Column("position", _NUMBER, primary_key=True, autoincrement=False),
         sa.Column("id", sa.LargeBinary, nullable=False),
