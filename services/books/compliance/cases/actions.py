@@ -14,6 +14,7 @@ from sqlalchemy import Connection, Row, select
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.text_checks import plain
 from tallystick.services.books.compliance.cases import hit_decisions, payment_decisions
+from tallystick.services.books.compliance.cases.customer_queries import require_customer
 from tallystick.services.books.compliance.cases.filing import DEADLINE_MS, find_open_case
 from tallystick.services.books.compliance.cases.queries import (
     UNASSIGNED,
@@ -29,13 +30,14 @@ from tallystick.services.books.compliance.cases.store import (
 from tallystick.services.books.compliance.cases.views import CaseOutcome
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
-from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
+from tallystick.services.books.database.store.case_tables import CASE_EVENTS
 from tallystick.services.books.database.store.encryption import lookup_account_owners
 from tallystick.services.books.database.visibility import Officer
 from tallystick.services.books.queries.customers import list_customer_accounts
 from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.personal_data.authors import SUBJECT_MAX, pseudonymize_subject
-from tallystick.services.personal_data.vault import Vault
+from tallystick.services.personal_data.person_keys import ID_BYTES
+from tallystick.services.personal_data.vault import PersonId, Vault
 
 TEXT_MAX: Final = 4_000
 """Maximum length of a note or reason, in characters."""
@@ -87,26 +89,32 @@ class CaseChange:
 
 
 async def open_case(
-    books: Books, officer: Officer, account: bytes, reason: str, now_ms: int
+    books: Books, officer: Officer, customer: bytes, reason: str, now_ms: int
 ) -> int:
-    """Open a case on one of the bank's accounts, and return its number.
+    """Open a case on one of the bank's accounts or hub customers, and return its number.
 
     If the customer already has an open case, the reason is added to it as a note.
     """
     text = _require_text(reason, "a reason for opening the case")
+    account = None if len(customer) == ID_BYTES else customer
 
     def read_customer_accounts(snapshot: ReadSnapshot) -> tuple[bytes, ...]:
+        if account is None:
+            require_customer(snapshot, officer.bank, customer)
+            return ()
         require_readable_account(snapshot, officer.viewer, account)
         return list_customer_accounts(snapshot, account)
 
     accounts = await books.run_query(read_customer_accounts)
     vault = books.keys
     author = await asyncio.to_thread(pseudonymize_subject, vault, officer.name)
-    (person_id,) = await asyncio.to_thread(lookup_account_owners, vault, [account])
+    person_id = PersonId(customer)
+    if account is not None:
+        (person_id,) = await asyncio.to_thread(lookup_account_owners, vault, [account])
 
     def write_case(connection: Connection) -> int:
         lock_access_log_head(connection, officer.bank)
-        if (case := find_open_case(connection, officer.bank, accounts)) is not None:
+        if (case := find_open_case(connection, officer.bank, accounts, person_id)) is not None:
             key = CaseKey(officer.bank, case.number)
             _require_event_capacity(case)
             note = NewEvent(EventKind.NOTE, now_ms, author, text=text)
@@ -243,11 +251,9 @@ def _require_no_other_case(
     connection: Connection, case: Row[Any], accounts: Sequence[bytes]
 ) -> None:
     """Refuse to reopen a case while its customer or party has another open one."""
-    is_same = CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person
-    query = select(CASES.c.number).where(CASES.c.bank == case.bank, is_same)
-    if other := connection.scalar(query.where(CASES.c.closed_ms.is_(None)).limit(1)):
+    if other := find_open_case(connection, case.bank, accounts, case.person):
         raise bad_field_error(
-            f"Case {other} is open for the same customer. Continue there, or close it first."
+            f"Case {other.number} is open for the same customer. Continue there, or close it first."
         )
 
 

@@ -220,6 +220,8 @@ class CaseFile(CaseSummary, frozen=True, kw_only=True):
     flow: CaseMoneyFlow
     as_of: AsOf
     stopped_payments: list[CaseStoppedPayment] = []
+    customer_cases: list[CaseSummary] = []
+    """Like `other_cases`, with the cases of the first three `customers`."""
     customer_flows: list[CaseMoneyFlow] = []
     """The flows of the first three `customers` by counterparty. `flow` is by ledger account."""
     statements: list[str] | UnsetType = UNSET

@@ -116,9 +116,12 @@ async def run_alert_filing_loop(books: Books) -> None:
                 _log.warning("new alerts could not be filed in cases", why=last_error)
 
 
-def find_open_case(connection: Connection, bank: int, accounts: Sequence[bytes]) -> Row[Any] | None:
-    """Return the newest open case of the customer who owns these accounts."""
-    customer_cases = select(CASES).where(CASES.c.account.in_(accounts), CASES.c.bank == bank)
+def find_open_case(
+    connection: Connection, bank: int, accounts: Sequence[bytes], person: bytes | None
+) -> Row[Any] | None:
+    """Return the newest open case of these accounts' customer, or without any, of the person."""
+    is_same = CASES.c.account.in_(accounts) if accounts else CASES.c.person == (person or b"")
+    customer_cases = select(CASES).where(is_same, CASES.c.bank == bank)
     query = customer_cases.where(CASES.c.closed_ms.is_(None)).order_by(CASES.c.number.desc())
     return connection.execute(query.limit(1)).first()
 
@@ -268,16 +271,7 @@ def _find_case_with_capacity(
     connection: Connection, alert: Row[Any], accounts: Sequence[bytes]
 ) -> Row[Any] | None:
     """Return the open case for an alert. Alerts without an account are grouped by person."""
-    case = None
-    if accounts:
-        case = find_open_case(connection, alert.bank, accounts)
-    elif alert.person is not None:
-        case = connection.execute(
-            select(CASES)
-            .where(CASES.c.person == alert.person, CASES.c.bank == alert.bank)
-            .where(CASES.c.closed_ms.is_(None))
-            .order_by(CASES.c.number.desc())
-        ).first()
+    case = find_open_case(connection, alert.bank, accounts, alert.person)
     if case is None:
         return None
     count_query = select(func.count()).where(

@@ -2,11 +2,13 @@
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
 from aiohttp import web
 
+from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import parse_int_param
@@ -21,6 +23,7 @@ from tallystick.services.books.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_case_blocked_amounts,
 )
+from tallystick.services.books.compliance.cases.customer_queries import search_customers
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.cases.filters import (
     Period,
@@ -77,7 +80,7 @@ async def create_case(page_request: PageRequest) -> web.StreamResponse:
                 page_request.books, officer, change_id, signature, page_request.now_ms
             )
             return redirect("/cases")
-        account = await resolve_account(page_request, form.get("account", ""))
+        account = await _resolve_customer(page_request, officer, form.get("account", ""))
         number = await open_case(
             page_request.books, officer, account, form.get("text", ""), page_request.now_ms
         )
@@ -152,6 +155,16 @@ def parse_selected_period(page_request: PageRequest) -> Period:
     return None if first is None else first.from_ms, None if last is None else last.to_ms
 
 
+async def _resolve_customer(page_request: PageRequest, officer: Officer, text: str) -> bytes:
+    """Return the ledger account or the hub customer that `text` names, or raise `Refused`."""
+    with suppress(Refused):
+        return parse_account(text.strip())
+    customers = await page_request.books.run_query(search_customers, officer, text.strip())
+    if len(customers) > 1:
+        raise bad_request_error("Several customers have this name. Enter an IBAN or account ID.")
+    return customers[0].id if customers else await resolve_account(page_request, text)
+
+
 async def _render_sign_page(
     page_request: PageRequest,
     statement: str,
@@ -180,9 +193,10 @@ async def _render_list_page(
 ) -> web.Response:
     fields = get_nonempty_fields(page_request, *_FILTERS)
     filters = fields | get_nonempty_fields(page_request, "cursor")
-    if "account" in fields:
-        filters["account"] = (await resolve_account(page_request, fields["account"])).hex()
+    text = filters.pop("account", "")
     query = parse_case_query(filters, parse_selected_period(page_request))
+    if text:
+        query = replace(query, customer=await _resolve_customer(page_request, officer, text))
     await file_alerts(page_request.books, page_request.now_ms, batches_max=1)
     page = await page_request.run_query(
         lambda snapshot, _: list_cases(snapshot, officer, query, page_request.now_ms)

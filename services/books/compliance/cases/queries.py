@@ -108,6 +108,8 @@ class CaseQuery:
     """Exclusive upper bound on the time at which the case was opened."""
     cursor: str = ""
     limit: int = 50
+    customer: bytes | None = None
+    """Like `account`, but any customer's key, and with the hits in their payments."""
 
 
 def list_cases(snapshot: ReadSnapshot, officer: Officer, query: CaseQuery, now_ms: int) -> CaseList:
@@ -118,6 +120,9 @@ def list_cases(snapshot: ReadSnapshot, officer: Officer, query: CaseQuery, now_m
     statement = select(CASES).where(
         cases.bank == officer.bank, *_build_filter_conditions(snapshot, query, now_ms)
     )
+    if query.customer is not None:
+        is_related = _build_customer_condition(snapshot, officer.bank, [query.customer])
+        statement = statement.where(is_related | (cases.account == query.customer))
     total = snapshot.connection.scalar(statement.with_only_columns(func.count(cases.number))) or 0
     if query.cursor:
         if (cursor := _CURSOR_PATTERN.fullmatch(query.cursor)) is None:
@@ -159,9 +164,16 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
     accounts = _list_case_accounts(snapshot, case, alerts)
     hits = build_hit_views(snapshot, key.bank, alerts)
     (summary,) = build_case_summaries(snapshot, officer, [case])
-    other_cases = _list_other_cases(snapshot, case, accounts, summary.customers)
+    is_same = CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person
+    keys = [named.id for named in summary.customers[:FLOWS_MAX]]
+    others = select(CASES).where(CASES.c.bank == key.bank, CASES.c.number != number)
+    others = others.order_by(CASES.c.number.desc()).limit(RELATED_MAX)
+    other_cases, customer_cases = (
+        build_case_summaries(snapshot, officer, connection.execute(others.where(condition)).all())
+        for condition in (is_same, is_same | _build_customer_condition(snapshot, key.bank, keys))
+    )
     other_case_alerts = bank_alerts.where(
-        ALERTS.c.case_number.in_([row.number for row in other_cases])
+        ALERTS.c.case_number.in_([row.number for row in customer_cases])
     )
     earlier_alert_rows = connection.execute(other_case_alerts.limit(RELATED_MAX)).all()
     parties = [
@@ -179,7 +191,8 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
             for party in parties
         ),
         alerts=tuple(alerts),
-        other_cases=build_case_summaries(snapshot, officer, other_cases),
+        other_cases=other_cases,
+        customer_cases=customer_cases,
         earlier_alerts=build_alert_views(snapshot, officer, earlier_alert_rows),
         history=build_event_views(snapshot, events.all()),
         flow=flow,
@@ -191,30 +204,20 @@ def load_case_file(snapshot: ReadSnapshot, officer: Officer, number: int) -> Cas
     )
 
 
-def _list_other_cases(
-    snapshot: ReadSnapshot,
-    case: Row[Any],
-    accounts: Sequence[bytes],
-    customers: Sequence[NamedCustomer],
-) -> Sequence[Row[Any]]:
-    """Return the newest other cases about a case's party or its first customers."""
-    owners = [load_customer(snapshot, case.bank, named.id) for named in customers[:FLOWS_MAX]]
+def _build_customer_condition(
+    snapshot: ReadSnapshot, bank: int, keys: Sequence[bytes]
+) -> ColumnElement[bool]:
+    """Select the cases about these customers, or about a party in their payments."""
+    owners = [load_customer(snapshot, bank, key) for key in keys]
     people = [person for owner in owners for person in owner.people]
     alerted = select(ALERTS.c.case_number).where(
-        ALERTS.c.customer.in_(people), ALERTS.c.bank == case.bank
+        ALERTS.c.customer.in_(people), ALERTS.c.bank == bank
     )
-    is_related = or_(
-        CASES.c.account.in_(accounts) if accounts else CASES.c.person == case.person,
+    return or_(
         CASES.c.account.in_([account for owner in owners for account in owner.accounts]),
         CASES.c.person.in_(people),
         CASES.c.number.in_(alerted),
     )
-    query = select(CASES).where(
-        CASES.c.bank == case.bank, CASES.c.number != case.number, is_related
-    )
-    return snapshot.connection.execute(
-        query.order_by(CASES.c.number.desc()).limit(RELATED_MAX)
-    ).all()
 
 
 def _compute_flows(

@@ -37,6 +37,7 @@ def serialize_case_file(case: CaseFile, statements: list[str] | None = None) -> 
         accounts=[account.party.account for account in case.accounts],
         alerts=map(_serialize_alert, case.alerts),
         other_cases=map(serialize_case_summary, case.other_cases),
+        customer_cases=map(serialize_case_summary, case.customer_cases),
         hits=map(_serialize_hit, case.hits),
         stopped_payments=map(_serialize_stopped_payment, case.stopped_payments),
         statements=statements or UNSET,

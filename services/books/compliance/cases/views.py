@@ -129,6 +129,8 @@ class CaseSummary:
         """The name of the customer or screened party, or "" if the bank does not know it."""
         if self.customer is not None:
             return self.customer.name
+        if self.customers and not self.counts:
+            return self.customers[0].name  # An officer opened the case.
         return self.hub_customer_name or self.screened_name
 
     @property
@@ -303,7 +305,7 @@ class CaseFile:
     other_cases: tuple[CaseSummary, ...]
     """The customer's other cases, newest first."""
     earlier_alerts: tuple[AlertView, ...]
-    """The newest alerts in those cases."""
+    """The newest alerts in `customer_cases`."""
     history: tuple[CaseEvent, ...]
     """Oldest first."""
     flow: MoneyFlow
@@ -313,6 +315,8 @@ class CaseFile:
     ledger_events: tuple[LedgerEvent, ...] = ()
     """Oldest first."""
     stopped_payments: tuple[StoppedPaymentView, ...] = ()
+    customer_cases: tuple[CaseSummary, ...] = ()
+    """Like `other_cases`, with the cases of the bank's own customers in this one."""
     customer_flows: tuple[tuple[NamedCustomer, MoneyFlow], ...] = ()
     """The flow of each of the first customers by counterparty. `flow` is by ledger account."""
 

@@ -1,7 +1,9 @@
 """Pages, the API, events and exports tell apart the customers behind a settlement account."""
 
 from json import loads
+from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from tallystick.cli.operator_support.record_kinds import KINDS
@@ -11,9 +13,14 @@ from tallystick.services.books.compliance.cases.export import export_case
 from tallystick.services.books.compliance.cases.export_verification import verify_export
 from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
 from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.queries import customers
+from tallystick.services.books.queries.pending_events import PAYMENTS_ONLY
+from tallystick.services.books.webhooks.events import LedgerEvents
+from tallystick.services.relay.cloud_events import encode_event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
+from tallystick.wallet.history.entries import LineAnswer, line_to_entry
 from tests.books.customer_day import GARAGE, LISTED, NORA, run_customer_day
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, serve_hub_bank
 from tests.books.ledgers import ALDER, BIRCH
@@ -127,7 +134,9 @@ def test_case_names_our_customer_and_their_creditors(bank):
     assert verify_export(export.files, bank.ledger.genesis).ok
     assert BAKER[0] not in str(read_json(bank, "/v1/cases/1"))
     summary = read_json(bank, "/v1/cases/4")
-    assert [case["number"] for case in summary["other_cases"]] == [3]
+    assert [case["number"] for case in summary["customer_cases"]] == [3]
+    assert summary["other_cases"] == []  # only those of the listed company
+    assert {*officer.open(f"/cases?account={NORA[1]}").links("/cases/")} == {"/cases/3", "/cases/4"}
     assert "/cases/4" in officer.open("/cases/3").links("/cases/")
     assert (summary["screened_name"], summary["customers"][0]["name"]) == (LISTED[0], NORA[0])
     alerts = officer.download("/case-exports/alerts?format=csv").decode()
@@ -156,6 +165,33 @@ def test_entries_events_and_statements_identify_the_customer_to_their_bank_only(
     assert statement.decode().count(f"{ERIKA[0]},{GARAGE[0]}") == 2
 
 
+def read_webhook_bodies(bank, viewer):
+    webhook = SimpleNamespace(viewer=viewer, account=None, kinds=PAYMENTS_ONLY, position=0)
+    events, _ = bank.harness.run(LedgerEvents(bank.books).read_events_after(webhook, 100))
+    assert events
+    return [event.body.decode() for event in events]
+
+
+def read_kafka_values(bank, for_bank=True):
+    arguments = EventFilter(ALDER, for_bank), LedgerPosition(0, 0), 500
+    batch = bank.harness.run(bank.books.run_query(read_events_after, *arguments))
+    assert batch.events
+    return [encode_event(event, ()).value.decode() for event in batch.events]
+
+
+def test_webhooks_kafka_and_the_sdk_carry_only_an_id_and_only_for_the_bank(bank):
+    erika = find_page(bank, ERIKA[0]).rpartition("/")[2]
+    bodies = read_webhook_bodies(bank, bank.officer.viewer)
+    for events in (bodies, read_kafka_values(bank)):
+        assert [str(events).count(text) for text in (erika, *ERIKA, *BAKER)] == [7, 0, 0, 0, 0]
+    lines = [msgspec.convert(loads(body)["data"], LineAnswer) for body in bodies]
+    assert [line_to_entry(line).customer for line in lines].count(erika) == 7
+    holder = Viewer("app", participant=ALDER, accounts=frozenset([bank.settlement.account]))
+    for viewer in (holder, Viewer("birch", participant=BIRCH), Viewer("all", everything=True)):
+        assert '"customer"' not in str(read_webhook_bodies(bank, viewer))
+    assert '"customer"' not in str(read_kafka_values(bank, for_bank=False))
+
+
 def test_page_is_for_own_officers_logs_access_and_ends_with_erasure(tmp_path):
     with serve_hub_bank(tmp_path) as bank:
         run, officer = bank.harness.run, sign_in(bank)
@@ -164,6 +200,10 @@ def test_page_is_for_own_officers_logs_access_and_ends_with_erasure(tmp_path):
         users = officer, sign_in(bank, "read:own"), sign_in(bank, participant=BIRCH)
         assert [user.open(path).status for user in users] == [200, 403, 404]
         assert users[2].open("/customers").links("/customers/") == []
+        for user in (users[1], sign_in(bank, "read:all compliance", None)):
+            assert [user.open(page).status for page in (path, "/customers")] == [403, 403]
+            assert user.send(path, text="Order.").status == 403
+            assert user.open(f"/search?q={ERIKA[1]}").links("/customers/") == []
         log = officer.open("/access-log").text
         assert (path in log, ERIKA[1] in log) == (True, False)
 
@@ -171,8 +211,30 @@ def test_page_is_for_own_officers_logs_access_and_ends_with_erasure(tmp_path):
         subject = run(load_subject_data(bank.books, KINDS, person)).subject
         run(erase_subject(bank.books, KINDS, subject, wait_s=0))
         assert officer.open(path).status == 404
+        events = read_webhook_bodies(bank, bank.officer.viewer), read_kafka_values(bank)
+        assert path.rpartition("/")[2] not in str(events)
         text = officer.open(find_page(bank, "m")).text
         assert ("Name not available 20.00" in text, "Erika" in text) == (True, False)
+
+
+def test_officer_opens_a_case_for_a_customer_without_a_ledger_account(tmp_path):
+    with serve_hub_bank(tmp_path) as bank:
+        run, officer = bank.harness.run, sign_in(bank)
+        run(bank.screening.name(bank.settlement, *NORA))
+        namesake = ERIKA[0], MAX[1]
+        run(bank.pay(*(make_order(debtor, 10) for debtor in (ERIKA, namesake, NORA))))
+        assert "Several customers" in officer.send("/cases", account=ERIKA[0], text="Tip.").text
+        for user, text in ((officer, BAKER[1]), (sign_in(bank, participant=BIRCH), ERIKA[1])):
+            assert user.send("/cases", account=text, text="Tip.").status == 400
+        for text in (ERIKA[1], ERIKA[1], NORA[0]):
+            assert officer.send("/cases", account=text, text="Tip.").status == 303
+        for number, (name, _) in enumerate((ERIKA, NORA), 1):
+            text = officer.open(f"/cases/{number}").text
+            assert f"Case {number}: {name}" in text
+            assert "Boulangerie Petit 10.00" in text
+        bank.set_rules("amount > 50")
+        run(bank.pay(make_order(ERIKA, 60), make_order(NORA, 60)))
+        assert run(bank.read_alerts()) == [(ERIKA[0], 1), (NORA[0], 2)]
 
 
 def test_freeze_stops_one_customer_until_two_officers_lift_it(tmp_path):
