@@ -1,7 +1,7 @@
 """The case list, the case page, and their forms and downloads."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final
@@ -39,6 +39,7 @@ from tallystick.services.books.compliance.cases.views import (
     EVENT_NAMES,
     OUTCOME_NAMES,
     SOURCE_NAMES,
+    AlertView,
     CaseFile,
     CaseOutcome,
 )
@@ -113,8 +114,11 @@ async def update_case(page_request: PageRequest) -> web.StreamResponse:
     except SignatureRequired as required:
         case, _ = await page_request.run_query(_load_case, officer, number)
         await page_request.record_view(path := f"/cases/{number}")
-        party = {alert.id: alert.details.screened_name for alert in case.alerts}.get(form["alert"])
-        return await _render_sign_page(page_request, required.statement, form, path, party)
+        alerts = [alert for alert in case.alerts if alert.id == case_change.alert]
+        if case_change.action is CaseAction.CLEAR_HIT:  # This releases every payment of the hit.
+            hits = {alert.details.hit for alert in alerts}
+            alerts = [alert for alert in case.alerts if alert.details.hit in hits]
+        return await _render_sign_page(page_request, required.statement, form, path, alerts)
     except Refused as error:
         if error.reason not in (*_INPUT_ERRORS, RejectReason.FORBIDDEN):
             raise
@@ -170,14 +174,14 @@ async def _render_sign_page(
     statement: str,
     form: Mapping[str, str],
     back: str,
-    party: str | None = None,
+    alerts: Sequence[AlertView] = (),
 ) -> web.Response:
     """Ask for a signature, with which the browser then submits the same form again."""
     return page_request.render_page(
         "screening_sign.html",
         await page_request.run_query(lambda snapshot, _: snapshot.as_of),
         statement=statement,
-        party=party,
+        alerts=alerts,
         fields={name: form[name] for name in ("action", "alert", "text", "change") if name in form},
         typed=json.dumps(build_statement_typed_data(statement)),
         chain=hex(page_request.terms.chain),

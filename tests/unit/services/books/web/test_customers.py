@@ -2,16 +2,19 @@
 
 from json import loads
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
 
 from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.services.books.compliance.cases import customer_queries as queries
+from tallystick.services.books.compliance.cases import pages as case_pages
 from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
 from tallystick.services.books.compliance.cases.export import export_case
 from tallystick.services.books.compliance.cases.export_verification import verify_export
 from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
+from tallystick.services.books.compliance.screening.signed_log import SignatureRequired
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
@@ -141,6 +144,17 @@ def test_case_names_our_customer_and_their_creditors(bank):
     assert (summary["screened_name"], summary["customers"][0]["name"]) == (LISTED[0], NORA[0])
     alerts = officer.download("/case-exports/alerts?format=csv").decode()
     assert alerts.splitlines()[-1].endswith(f"{LISTED[0]},{NORA[0]},{LISTED[0]}")
+
+
+def test_confirmation_of_a_clearance_shows_names_and_amounts(bank, monkeypatch):
+    for name in ("change_case", "decide_change"):
+        required = SignatureRequired("Clear the hit. Reference: 1")
+        monkeypatch.setattr(case_pages, name, AsyncMock(side_effect=required))
+    officer, alert = sign_in(bank), read_json(bank, "/v1/cases/4")["alerts"][0]["id"]
+    page = officer.send("/cases/4", action="clear_hit", alert=alert, text="A namesake.")
+    for text in ("Sign your decision", LISTED[0], NORA[0], "2,500.00 USD"):
+        assert text in page.text
+    assert "Sign your decision" in officer.send("/cases", change="1").text
 
 
 def test_entries_events_and_statements_identify_the_customer_to_their_bank_only(bank):
