@@ -4,6 +4,7 @@ They follow links and press buttons. Nobody types an address or an id, or change
 """
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
 import pytest
@@ -94,7 +95,12 @@ def sit_down(production, chromium, tmp_path):
     assert errors == []
 
 
-def test_two_officers_clear_a_sanctions_hit(production, sit_down):
+def fetch_seized_minor(bank):
+    with ThreadPoolExecutor(1) as pool:  # Playwright's event loop runs in this thread
+        return pool.submit(bank.fetch_balance_minor, account=bank.accounts["blocked"]).result()
+
+
+def test_officers_clear_one_sanctions_hit_and_seize_the_money_of_another(production, sit_down):
     other, bank = production.banks
     blocked_minor = read_blocked_minor(bank)
     olga, omar = sit_down(bank.staff["olga"]), sit_down(bank.staff["omar"])
@@ -113,6 +119,28 @@ def test_two_officers_clear_a_sanctions_hit(production, sit_down):
     wait_until_blocked(bank, blocked_minor)
     olga.open_case(hit.case)
     olga.close_case(hit.case, "False positive")
+
+    order, hit = hold_back(other, bank, "520.00")
+    seized_minor = fetch_seized_minor(bank)
+    olga.open_case(hit.case)
+    olga.press("Assign to me")
+    olga.decide_hit("Confirm and block")
+    olga.open("Continue its seizure")
+    olga.sees("Blocked funds", "seizure-form")
+    olga.press("Prepare the seizure")
+    olga.press("Endorse the seizure")
+    olga.sees(re.compile("520.00 EUR.*Settlement account.*Blocked funds.*Olga Berg", re.DOTALL))
+    olga.sign()
+    omar.open_case(hit.case, "Needs your signature")
+    omar.open("Continue its seizure")
+    omar.press("Sign the seizure")
+    omar.sees("Seize 520.00 EUR", "seizure-confirmation")
+    omar.sign()
+    omar.open("Return to the case")
+    omar.close_case(hit.case, "Sanctions match")
+    assert fetch_seized_minor(bank) == seized_minor + 520_00
+    assert read_blocked_minor(bank) == blocked_minor
+    assert bank.hub.find_messages("received", order.uetr) == []
 
 
 def test_officer_investigates_and_reports_structuring(production, sit_down):
