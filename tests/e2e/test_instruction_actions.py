@@ -142,6 +142,10 @@ def test_split_request_is_signed_by_payee_and_paid_once(net: RunningNetwork) -> 
     )
     share = f"\r\n{seller.account.hex()}\t90,00\r\n"
     assert "add up to 90.00 USD" in market.create_request(amount="90", split=share).text
+    assert (
+        "add up to 90.00 USD"
+        in market.create_request(amount="90", split=share.replace("\t", ": ")).text
+    )
     assert "Line 1 of the split" in market.create_request(amount="90", split="nonsense").text
     assert "either manual capture or" in market.create_request(split=share, capture="manual").text
     unsigned = market.create_request(amount="100", split=share)

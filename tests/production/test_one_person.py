@@ -96,4 +96,4 @@ def test_attester_blocks_nothing_for_an_unfunded_payment(production):
             queued.payer, RestrictionFlag.BLOCK_AMOUNT, amount="1.00", asset="USD", reference=digest
         )
     assert block.reason.code == "NOT_PERMITTED"  # with a permission, it would only lack the funds
-    payer.hub.wait_for_status(order)
+    assert payer.hub.wait_for_status(order).code == "RJCT"

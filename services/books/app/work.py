@@ -14,6 +14,7 @@ from tallystick.services.books.compliance.cases.pending_payments import find_pen
 from tallystick.services.books.compliance.cases.queries import build_case_summaries, find_pseudonyms
 from tallystick.services.books.compliance.cases.seizures import find_cases_to_sign
 from tallystick.services.books.compliance.holds.queries import load_legs_at
+from tallystick.services.books.compliance.open_lifts import find_open_lifts
 from tallystick.services.books.compliance.screening.signed_log import list_proposals
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -28,7 +29,11 @@ from tallystick.services.books.payments.approvals.queries import (
 from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.books.queries.index_ranges import bank_condition
 from tallystick.services.books.queries.name_lookup import lookup_account_number
-from tallystick.services.books.queries.payee_names import find_own_accounts, with_payee_names
+from tallystick.services.books.queries.payee_names import (
+    find_own_accounts,
+    load_account_names,
+    with_payee_names,
+)
 from tallystick.services.books.queries.reserved_funds import review_case_condition
 from tallystick.services.books.queries.versions import in_force_condition
 from tallystick.services.books.web.request_context import PageRequest
@@ -47,6 +52,8 @@ class Work(NamedTuple):
     is_partial: bool = False
     changes: Sequence[str] = ()
     """The changes of screening that the user has not signed. `total` includes them."""
+    lifts: Sequence[tuple[bytes, str, int]] = ()
+    """Likewise, the account, name and expiry of each lift that needs a second reviewer."""
 
 
 def load_work(snapshot: ReadSnapshot, page_request: PageRequest) -> dict[str, Work]:
@@ -67,7 +74,7 @@ def load_work(snapshot: ReadSnapshot, page_request: PageRequest) -> dict[str, Wo
             identity.compliance or finder.accounts or bank not in get_settlement_accounts(snapshot)
         )
     ):
-        work["/compliance"] = finder.find_holds(bank)
+        work["/compliance"] = finder.add_lifts(finder.find_holds(bank), bank)
     if viewer.can_see_compliance(ComplianceDetail.CASES, compliance=identity.compliance):
         work["/cases"] = finder.add_screening_changes(finder.find_cases())
     return {path: own for path, own in work.items() if own.total}
@@ -163,6 +170,13 @@ class _WorkFinder:
             in_force_condition(snapshot, blocks),
         )
         yield from snapshot.connection.scalars(query) if self.accounts else ()
+
+    def add_lifts(self, work: Work, bank: int) -> Work:
+        if not (expiries_ms := find_open_lifts(self._snapshot, bank, self.accounts)):
+            return work
+        names = load_account_names(self._snapshot, self._viewer, tuple(expiries_ms))
+        lifts = [(key, names.get(key, key.hex()), expiries_ms[key]) for key in expiries_ms]
+        return work._replace(total=work.total + len(lifts), lifts=lifts)
 
     def add_screening_changes(self, work: Work) -> Work:
         officer = self._request.require_officer()

@@ -174,9 +174,10 @@ class ApprovalActions:
         account: bytes = transaction.account
         ids: list[bytes] = [transaction.id]
         listed = await self.books.database.read(load_approvals_by_id, self.books.keys, account, ids)
+        uses = await self.books.run_query(find_id_uses, account, ids)
         if not (
             any(approval.is_live(self.now_ms) for approval in listed)
-            or await self.books.run_query(lambda snapshot: find_id_uses(snapshot, account, ids))
+            or uses
             or await self.find_used_id(account, ids)
         ):
             raise failure[1]

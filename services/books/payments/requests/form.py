@@ -14,10 +14,10 @@ from aiohttp import web
 from msgspec import DecodeError, json, msgpack, structs
 
 from tallystick.common.time_units import DAY_S
-from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
+from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.payments.form import SUBMITTER, load_payment_form_options
 from tallystick.services.books.payments.signed_actions import load_network_terms
 from tallystick.services.books.queries.active_limits import get_protocol_level
@@ -50,8 +50,8 @@ DAYS_MAX: Final = 3_650
 FORM_AGE_S_MAX: Final = 3_600
 """For this long, a request counts as created when its form was opened."""
 _SECRET_TAG: Final = Tag(b"tallystick/request-form")
-_SHARE_PATTERN: Final = re.compile(r"([^\s,;:=]+)[\s,;:=]+(.+)")
-"""Matches an account and an amount, as typed or as pasted from two columns of a spreadsheet."""
+_SHARE_PATTERN: Final = re.compile(r"(?:([^\t;:=]+)[\t;:=]|([^\s,]+)[\s,])[\s,;:=]*(.+)")
+"""Matches a payee and an amount, as typed or as pasted from two columns of a spreadsheet."""
 
 PAGES: Final = PageTable(signs=True, log=None)
 
@@ -69,7 +69,7 @@ async def create_payment_request(page_request: PageRequest) -> web.StreamRespons
     try:
         terms = await load_network_terms(page_request)
         base_request = await _build_base_request(page_request, terms, form)
-        payment_request = _add_capture_or_split(base_request, terms, form)
+        payment_request = await _add_capture_or_split(page_request, base_request, terms, form)
         if payment_request.form > 1:
             level = await page_request.run_query(get_protocol_level)
             if level < LEVEL:
@@ -160,8 +160,8 @@ async def _build_base_request(
     )
 
 
-def _add_capture_or_split(
-    base_request: PaymentRequest, terms: Terms, form: Mapping[str, str]
+async def _add_capture_or_split(
+    page_request: PageRequest, base_request: PaymentRequest, terms: Terms, form: Mapping[str, str]
 ) -> PaymentRequest:
     is_manual = form.get("capture") == "manual"
     split = form.get("split", "").strip()
@@ -175,12 +175,14 @@ def _add_capture_or_split(
     days = 0
     if is_manual:
         days = _parse_days(form.get("capture_days", ""), days_max, "a capture period")
-    shares = _parse_shares(base_request, terms, split) if split else ()
+    shares = await _parse_shares(page_request, base_request, terms, split) if split else ()
     fields = structs.asdict(base_request) | {"form": 2, "capture_s": days * DAY_S}
     return PaymentRequest2(**fields, shares=shares, key=b"", signature=b"")
 
 
-def _parse_shares(base_request: PaymentRequest, terms: Terms, text: str) -> tuple[Share, ...]:
+async def _parse_shares(
+    page_request: PageRequest, base_request: PaymentRequest, terms: Terms, text: str
+) -> tuple[Share, ...]:
     """Parse the other payees' shares. The requesting account receives the rest of the amount."""
     amounts: dict[bytes, int] = {}
     for line_number, line in enumerate(text.splitlines(), 1):
@@ -189,13 +191,13 @@ def _parse_shares(base_request: PaymentRequest, terms: Terms, text: str) -> tupl
         try:
             match = _SHARE_PATTERN.fullmatch(line.strip())
             if match is None:
-                raise bad_field_error("Enter an account and an amount, separated by a space.")
-            account = parse_account(match[1])
+                raise bad_field_error("Enter a payee and an amount, separated by a colon.")
+            account = await resolve_account(page_request, match[1] or match[2])
             if account in amounts or account == base_request.payee:
                 raise bad_field_error(
                     "List each other payee once. Your own account receives the rest."
                 )
-            amounts[account] = _parse_amount_minor(terms, match[2], base_request.asset)
+            amounts[account] = _parse_amount_minor(terms, match[3], base_request.asset)
         except Refused as error:
             raise bad_field_error(f"Line {line_number} of the split: {error.detail}") from None
     check_leg_count(len(amounts) + 1)

@@ -222,7 +222,8 @@ def test_pages_omit_fraud_if_service_never_ran(harness, officer):
 def test_only_current_day_page_shows_fraud_service_health(harness, officer, health, words, warns):
     write_database(harness, SCENARIO.write_health, **health)
     page = officer.open("/compliance")
-    assert (words in page.text, 'class="notice wait"' in page.html) == (True, warns)
+    content = page.html.partition("<main")[2]
+    assert (words in page.text, 'class="notice wait"' in content) == (True, warns)
     assert words not in officer.open("/compliance?day=2026-01-05").text
 
 

@@ -279,16 +279,17 @@ def test_two_reviewers_lift_a_restriction_on_the_pages(tmp_path):
             scenario.make_restriction(bank.root, payer, RestrictionFlag.NO_DEBITS),
         )
         officer, path = bank.officer(), f"/accounts/{payer.account.hex()}/controls"
-        first, second = (
-            bank.sign(
-                officer,
-                officer.send(path, lift=f"account:{'00' * 32}", signer=signer.account.hex()),
-                signer,
-            )
-            for signer in (bank.reviewer, bank.root)
-        )
-        assert "Your approval is recorded" in first.text
-        assert (first.status, second.status) == (202, 303)
+        bank.harness.index_new_blocks()
+
+        def lift(signer):
+            page = officer.send(path, lift=f"account:{'00' * 32}", signer=signer.account.hex())
+            return bank.sign(officer, page, signer)
+
+        first = lift(bank.reviewer)
+        assert (first.status, "Your approval is recorded" in first.text) == (202, True)
+        assert path in officer.open("/").links("/accounts/")
+        assert lift(bank.root).status == 303
+        assert path not in officer.open("/").links("/accounts/")
 
 
 def test_queued_gateway_payment_is_screened_again_and_cancelled(bank):
