@@ -474,7 +474,7 @@ def payment_page(harness: LifecycleHarness, payment: Payment) -> tuple[str, int]
     page = _get_page(
         harness, payment.sender.bank, f"/payments/{_get_indexed_payment(harness, payment)['place']}"
     )
-    return PAGE_STATUSES[_text_by_class(page, "badge")], parse_minor(
+    return PAGE_STATUSES[_text_by_class(page.find(".//main"), "badge")], parse_minor(
         AMOUNT.search(_text_by_class(page, "figure"))[0]
     )
 

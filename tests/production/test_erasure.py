@@ -57,9 +57,11 @@ def test_customer_is_erased_from_cases_approvals_and_screening(
         return [case for case in cases if case.get("customer_name") == NAME]
 
     (case,) = wait_until(find_cases, "the customer has no case", BUSY_S)
-    form = {"action": "decide", "outcome": "not_suspicious", "version": str(case["version"])}
-    page = sign_in(bank, olga.token).send(f"/cases/{case['number']}", text="Rent.", **form)
-    assert page.status == 303
+    for number in case["number"], hit["case"]:  # the sanctions case names the customer too
+        version = olga.fetch(f"/v1/cases/{number}")["version"]
+        form = {"action": "decide", "outcome": "not_suspicious", "version": str(version)}
+        page = sign_in(bank, olga.token).send(f"/cases/{number}", text="Rent.", **form)
+        assert page.status == 303, page.text
 
     with closing(open_vault(load_config(bank.books_config), bank.books_config)) as vault:
         ids, _ = vault.get_ids_and_identifiers(*vault.search_persons(customer.iban))

@@ -1,5 +1,6 @@
 """With `four_eyes`, no one person pays, changes a rule, frees money or weakens screening."""
 
+import json
 import re
 
 import pytest
@@ -106,6 +107,11 @@ def test_new_entries_apply_at_once_and_removals_once_signed(production):
     bank.sign_screening_changes()
     screen(bank, "import", "opensanctions", file.name, "--name=own")
     screen(bank, "check", "Quarnwick Metals")
+    wait_until(
+        lambda: not json.loads(screen(bank, "status", exit_code=(0, 1)))["problem"],
+        "the fraud service has not loaded the shorter list",
+        BUSY_S,
+    )
     _, status = bank.hub.pay(
         bank.hub.new_customer(), other.hub.new_customer("Quarnwick Metals"), "1.00"
     )

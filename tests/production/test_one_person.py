@@ -5,7 +5,9 @@ import tomllib
 
 import pytest
 
+from localnet.hub_messages import format_amount
 from localnet.network import BUSY_S, wait_until
+from localnet.production_approvals import find_approval
 from tallystick import BlockingWallet, LocalSigner
 from tallystick.network.wire.transactions import Attest, Subject
 from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
@@ -74,9 +76,12 @@ def open_attester_wallet(bank):
 
 def test_attester_blocks_nothing_for_an_unfunded_payment(production):
     payer, payee = production.banks
+    amount = format_amount(payer.fetch_balance_minor("USD") + 10_000_01)
     order = payer.hub.send(
-        payer.hub.new_customer(), payee.hub.new_customer(), "9876.54", currency="USD"
+        payer.hub.new_customer(), payee.hub.new_customer(), amount, currency="USD"
     )
+    approval = find_approval(payer.staff["ben"], order)
+    payer.staff["ben"].run("approval", "approve", approval["id"], signs=True, exit_code=(0, 3))
     with payer.staff["ben"].open_wallet() as ben, open_attester_wallet(payer) as attester:
         (queued,) = wait_until(lambda: ben.queue("USD").payments, "nothing is queued", BUSY_S)
         digest = ben.fetch_outcome(queued.payer, queued.id).reference.digest
@@ -95,5 +100,5 @@ def test_attester_blocks_nothing_for_an_unfunded_payment(production):
         block = attester.restrict(
             queued.payer, RestrictionFlag.BLOCK_AMOUNT, amount="1.00", asset="USD", reference=digest
         )
-    assert block.reason.code == "NOT_PERMITTED"  # with a permission, it would only lack the funds
+    assert block.reason.code == "NOT_PERMITTED"
     assert payer.hub.wait_for_status(order).code == "RJCT"

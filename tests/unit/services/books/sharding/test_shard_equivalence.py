@@ -158,6 +158,7 @@ def _list_path_values(path: str) -> list[dict[str, str]]:
         "number": ["1"],
         "table": ["alerts"],
         "payee": ["0" * 32],
+        "customer": [holder.account.hex() for holder in _list_holders()],
     }
     names = re.findall(r"{(\w+)}", path)
     return [
