@@ -4,7 +4,7 @@ import asyncio
 import json
 import re
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 from datetime import datetime
 from pathlib import Path
 from types import SimpleNamespace
@@ -37,8 +37,6 @@ from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.index import rebuild
-from tallystick.services.books.index.block_store.block_ranges import store_ranges
-from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.index.projection.decoded_transactions import decode_with_outcomes
 from tallystick.services.books.index.rebuild import rebuild_tables
 from tallystick.services.books.payments.approvals.batches import (
@@ -50,8 +48,6 @@ from tallystick.services.books.payments.approvals.queries import ApprovalState, 
 from tallystick.services.books.payments.requests.queries import list_request_payments
 from tallystick.services.books.sync.exported_blocks import ExportedBlocks
 from tallystick.services.books.sync.node_client import NodeRequestError
-from tallystick.services.books.sync.node_history import NodeHistory
-from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.db.connections import open_database
 from tallystick.services.fraud.payment_source import fetch_payments_after
 from tallystick.services.fraud.score_recorder import (
@@ -72,6 +68,13 @@ from tests.books.keys import create_vault
 from tests.books.ledgers import ALDER
 from tests.books.page_client import PageClient, PagesHarness
 from tests.unit.services.books.installation import Installation
+from tests.unit.services.books.sync.pruned_books import (
+    EmptyBooks,
+    get_height,
+    index_first_blocks,
+    shorten_ranges,
+    start_books,
+)
 from tests.unit.services.iso.statements import WRITER, ZONE, fetch_pages
 
 UNUSED_ID = bytes(range(32))
@@ -81,44 +84,9 @@ CARRIED_POSITION = re.compile(r"\d+-52\d{4}")
 FORMS = pytest.mark.parametrize("bank", [None, ALDER], ids=["blocks", "feed"])
 
 
-class EmptyBooks(PagesHarness):
-    def index_new_blocks(self) -> None:
-        """Leave indexing to the test's follower."""
-
-
-@contextmanager
-def start_books(
-    folder: Path, height: int, bank: int | None = None, before: int = 0, url: str = ""
-) -> Iterator[tuple[PagesHarness, PrunedNetwork]]:
-    """Start books that have at least `before` blocks when the nodes prune up to `height`."""
-    banks = (str(bank),) if bank else ()
-    with EmptyBooks(folder, record_scenario()[0].fake_ledger, url=url, banks=banks) as books:
-        if before:
-            books.run(index_first_blocks(PrunedNetwork(books.books, 1, bank), before))
-        network = PrunedNetwork(books.books, height, bank)
-        books.run(network.follow())
-        yield books, network
-
-
-async def index_first_blocks(network: PrunedNetwork, last: int) -> None:
-    selector, database = NodeSelector(network.nodes), network.books.database
-    history = NodeHistory(network.books.genesis, selector, network._create_feed(selector))
-    await history.source.prepare(database)
-    ranges = await history.fetch_ranges(1, last, ())
-    blocks = [block for block_range in ranges for block in block_range.blocks][:last]
-    await database.write(BlockWriter().write, blocks)
-    await database.write(store_ranges, ranges)
-    await database.write(history.source.store_supplementary_data, ranges)
-
-
 @pytest.fixture(autouse=True)
 def short_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
     shorten_ranges(monkeypatch)
-
-
-def shorten_ranges(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tallystick.node.core.sync.block_ranges.RANGE_BLOCKS_MAX", 4)
-    monkeypatch.setattr("tallystick.node.core.sync.feed_builder.PAGE_BLOCKS", 4)
 
 
 @pytest.fixture(scope="module")
@@ -133,10 +101,6 @@ def complete(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[int | No
 
 def query(books: PagesHarness, function: Any, *arguments: Any) -> Any:
     return books.run(books.books.run_query(function, *arguments))
-
-
-def get_height(name: str) -> int:
-    return record_scenario()[0].places[name].height
 
 
 def read_views(books: PagesHarness, bank: int | None, after: int) -> dict[str, Any]:

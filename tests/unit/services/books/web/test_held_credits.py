@@ -8,7 +8,6 @@ from sqlalchemy import delete
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.network.wire.transactions import Attest, Seize, Subject
 from tallystick.services.books.backup.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
@@ -35,6 +34,7 @@ from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank, route_hubs_return
+from tests.unit.services.books.web.held_credits import hold_back, seize
 from tests.unit.services.iso.statements import open_notifier
 
 CREDITOR_IBAN = "FR1420041010050500013M02606"
@@ -48,33 +48,6 @@ def gateway(request, tmp_path_factory):
     url = "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
     with open_receiving_bank(tmp_path_factory.mktemp("credits"), url) as receiving_bank:
         yield receiving_bank
-
-
-def hold_back(gateway, name, payee=None):
-    gateway.bank.import_name(name)
-    incoming = gateway.receive(name, payee)
-    assert not gateway.is_delivered(incoming)
-    return incoming
-
-
-def seize(gateway, holder, raw):
-    scenario, bank = gateway.scenario, gateway.bank
-    seizure = scenario.make_transaction(
-        Seize,
-        bank.root,
-        holder=holder.account,
-        creditor=scenario.blocked.account,
-        by_authority=False,
-        reference=scenario.digest(raw),
-        asset="USD",
-        amount_minor=AMOUNT_MINOR,
-        cosigner=bank.reviewer.account,
-    )
-    fields = {"subject": int(Subject.ENDORSEMENT), "value": 1, "basis": bytes(32)}
-    endorsement = scenario.make_transaction(
-        Attest, bank.reviewer, id=scenario.digest(seizure), **fields
-    )
-    scenario.seal("endorsed seized", endorsement, seizure)
 
 
 def test_clean_payment_is_delivered_in_the_first_pass_after_it_settles(gateway):

@@ -10,7 +10,7 @@ from tallystick.services.books.queries.bank_accounts import derive_root_account
 from tallystick.services.iso.payment.other_accounts import OtherAccounts, _Survey
 from tests.books.ledgers import ALDER
 from tests.unit.network.iso20022.samples import UETR
-from tests.unit.services.books.sync.test_base_states import get_height, shorten_ranges, start_books
+from tests.unit.services.books.sync.pruned_books import get_height, shorten_ranges, start_books
 
 
 def test_gap_stops_a_large_bank_until_it_is_accepted(tmp_path, monkeypatch):

@@ -4,7 +4,7 @@ import pytest
 
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
-from tests.unit.services.books.web.test_held_credits import hold_back, seize
+from tests.unit.services.books.web.held_credits import hold_back, seize
 from tests.unit.services.iso.statements import NOW, parse_page
 
 NAME = "Malvern Ostrakh"
