@@ -249,8 +249,8 @@ async def render_signing_page(
     return page_request.render_page(
         "sign.html",
         payer=transfer.account,
-        wish=form_input,
-        asked=payment_request,
+        form_input=form_input,
+        shown_request=payment_request,
         payee=payee,
         amount=signed_values.amount,
         priority=signed_values.priority,
@@ -377,7 +377,7 @@ def _render_outcome_unknown(
     return page_request.render_page(
         "pay_open.html",
         status=202,
-        wish=form_input,
+        form_input=form_input,
         why=reason,
         until_ms=transfer.valid_until_ms,
         transaction=form_data["transaction"],
@@ -403,7 +403,7 @@ async def _render_retry(
     return page_request.render_page(
         "asked_again.html",
         status=400,
-        wish=form_input,
+        form_input=form_input,
         fault=form_error,
         request_text=form_data["request"],
         occasion=form_data.get("occasion", ""),
@@ -423,7 +423,7 @@ async def _render_payment_form(
         "pay.html",
         as_of,
         status,
-        wish=form_input,
+        form_input=form_input,
         accounts=accounts,
         assets=assets,
         is_issuer=bool(await page_request.run_query(list_issued_assets)),

@@ -142,7 +142,7 @@ async def _render_redemption_form(
         "redeem.html",
         as_of,
         400 if error_message else 200,
-        said=form,
+        form_values=form,
         codes=codes,
         account=account.hex(),
         held=holdings,

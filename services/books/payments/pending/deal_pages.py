@@ -279,7 +279,7 @@ async def _render_form(
         "deal_form.html",
         as_of,
         400 if error_message else 200,
-        said=form,
+        form_values=form,
         assets=assets,
         fault=error_message,
         leg_count=min(bounds.LEGS_MAX, _count_legs(form) + extra_legs),

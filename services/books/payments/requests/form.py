@@ -236,7 +236,7 @@ async def _render_request_form(
         "ask.html",
         as_of,
         400 if error_message else 200,
-        said=form,
+        form_values=form,
         assets=assets,
         fault=error_message,
         occasion=f"{page_request.now_ms // 1_000}-{token_hex(32)}",

@@ -180,7 +180,7 @@ async def _render_request_page(
         "asked.html",
         as_of,
         400 if error_message else 200,
-        asked=verified_request,
+        shown_request=verified_request,
         accounts=accounts,
         payer=payer,
         occasion=token_bytes(32).hex(),
