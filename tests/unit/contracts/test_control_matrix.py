@@ -48,7 +48,7 @@ SOURCES = {
     LIMITS: "aml limits measures releases_limits checks_every_payee_bank sent_amount sent_count received_amount received_count balance",
     HOLDS: "lapses fraud_score monitoring REVIEW",
     RESTRICTIONS: "controls binding_orders NO_DEBITS NO_CREDITS CLOSED BLOCK_AMOUNT",
-    SCREENS: "pauses guards_pending screening blocks_only_funded keeps_blockable",
+    SCREENS: "pauses guards_pending screening blocks_only_funded keeps_blockable denies_late_hits",
     SIGNING: "",
     NAMED: "names_signers",
     TWO: "roles bank_roles independent_approvals binds_grants separates_duties",
