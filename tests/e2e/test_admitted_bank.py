@@ -355,7 +355,7 @@ async def test_books_service_serves_admitted_bank_without_restart(
         request = newcomer.request("1.00", "USD", "order-1")
     async with sign_in(network, network.token("bank-a")) as open_as_founder:
         page = await open_as_founder("/pay/request", form={"request": str(request)})
-    assert ("order-1" in page, 'role="alert"' in page) == (True, False), page
+    assert ("order-1" in page, 'role="alert"' in page.partition("<main")[2]) == (True, False), page
 
 
 class Gateway:

@@ -197,7 +197,7 @@ def test_rejection_reason_is_reachable_by_keyboard(
         tab.keyboard.press("Enter")
         tab_until_focused(tab, re.compile("cause-"))
         tab.keyboard.press("Enter")
-        expect(tab.locator(".notice")).to_contain_text("Next step:")
+        expect(tab.locator("main .notice")).to_contain_text("Next step:")
 
 
 def test_pages_work_without_javascript(

@@ -35,7 +35,7 @@ class User:
 
     def submit(self, page: PageResponse, **fields: str) -> PageResponse:
         """Submit the page's last form with its own values and `fields`, and follow a redirect."""
-        form = html.fromstring(page.html).forms[-1]
+        form = html.fromstring(page.html).xpath("//form[not(@id='back')]")[-1]
         values = dict(form.form_values()) | fields
         if typed_data := form.get("data-typed"):
             signed = Account.sign_typed_data(self.secret, full_message=json.loads(typed_data))
