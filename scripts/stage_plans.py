@@ -152,9 +152,12 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, is_long: bool) -> 
 
     e2e = list(E2E_STAGES) if with_e2e else []
     checks = [] if is_long else _list_static_checks(LOW_PRIORITY)
+    # The chaos network takes half a core while it idles, so it costs less if it ends sooner. Its
+    # long cases mostly wait for pruning.
+    alone = [name for name in e2e if name == "production" or (name == "chaos" and not is_long)]
     return Plan(
-        before_queue=build_stages(e2e[:1]),
-        queue=build_stages([*e2e[1:], *UNIT_STAGES]),
+        before_queue=build_stages(alone),
+        queue=build_stages(name for name in (*e2e, *UNIT_STAGES) if name not in alone),
         background=(*build_stages(BACKGROUND_STAGES, LOW_PRIORITY), *checks),
         slots=SLOTS,
     )

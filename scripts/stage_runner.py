@@ -36,7 +36,7 @@ class Plan:
     slots: int = 1
     """With one slot, the output of the queued stages is shown while they run."""
     before_queue: tuple[Stage, ...] = ()
-    """Stages that use the slots first. The queue starts when all of them have ended."""
+    """Stages that run first, one at a time, with only the background stages beside them."""
 
     @property
     def stages(self) -> tuple[Stage, ...]:
@@ -127,7 +127,7 @@ def run_plan(
             if not queue and all(slot >= plan.slots for slot in running):
                 queue, later = deque(later), ()
             for slot in range(plan.slots):
-                if queue and slot not in running:
+                if queue and slot not in running and not (slot and queue[0] in plan.before_queue):
                     start(queue.popleft(), slot)
             time.sleep(POLL_INTERVAL_S)
             for slot in list(running):
