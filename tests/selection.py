@@ -42,6 +42,10 @@ LONG_TESTS = {
     "test_payments_settle_once_through_routine_work_and_outages": (
         "founds a production network, and waits twice until it has pruned"
     ),
+    "tests/operations/test_root_key_recovery.py::"
+    "test_recovered_bank_freezes_and_rekeys_before_reinstatement": (
+        "founds its own production network, because it shifts the clock"
+    ),
     "tests/operations/test_year.py::test_banks_run_for_a_year_on_the_manuals_routine": (
         "founds a production network, and runs every party's routine on eight dates"
     ),

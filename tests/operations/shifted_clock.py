@@ -4,11 +4,15 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from datetime import UTC, datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
+
+from localnet.consortium import Party
+from localnet.network import BOOKS, BUSY_S, wait_until
 
 OFFSET_VARIABLE = "TALLYSTICK_TEST_CLOCK_OFFSET"
 
@@ -42,3 +46,13 @@ def advance_clock(target: datetime) -> None:
         offset_s += int((target - datetime.now(UTC)).total_seconds()) + 1
         os.pwrite(file.fileno(), offset_s.to_bytes(8, sys.byteorder), 0)
     assert datetime.now(UTC) >= target
+
+
+def wait_for_current_block(party: Party) -> None:
+    now_ms = time.time() * 1_000
+
+    def is_current() -> bool:
+        time.sleep(0.5)
+        return party.status(BOOKS, BUSY_S)["time_ms"] >= now_ms
+
+    wait_until(is_current, f"the books of {party.name} have no current block", 2 * BUSY_S)

@@ -21,7 +21,7 @@ import pytest
 
 from localnet.consortium import Consortium, Party, run_concurrently
 from localnet.hub_messages import Order, render_transfer
-from localnet.network import BOOKS, BUSY_S, wait_until
+from localnet.network import BOOKS, BUSY_S
 from localnet.payment_hub import PaymentHub, Status
 from localnet.production import ProductionNetwork
 from localnet.production_bank import LISTED, ProductionBank
@@ -32,6 +32,7 @@ from tests.operations.shifted_clock import (
     advance_clock,
     is_clock_shiftable,
     rerun_with_shiftable_clock,
+    wait_for_current_block,
 )
 from tests.operations.site_steps import start_services, stop_services
 
@@ -74,16 +75,6 @@ def run_daily_routine(bank: ProductionBank) -> list[dict]:
     assert fetch_backup_age_s(bank) < age_s
     findings = json.loads(bank.check(*check[2:], "--json"))["findings"]
     return [finding for finding in findings if finding["severity"] != "ok"]
-
-
-def wait_for_current_block(party: Party) -> None:
-    now_ms = time.time() * 1_000
-
-    def is_current() -> bool:
-        time.sleep(0.5)
-        return party.status(BOOKS, BUSY_S)["time_ms"] >= now_ms
-
-    wait_until(is_current, f"the books of {party.name} have no current block", 2 * BUSY_S)
 
 
 def exchange_payments(production: ProductionNetwork) -> list[Order]:
