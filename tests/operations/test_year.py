@@ -70,6 +70,8 @@ def run_daily_routine(bank: ProductionBank) -> list[dict]:
     setup, backup, check = list_routine(bank.party, "Daily")
     download_list(bank)
     assert any(line.startswith("Import the list own") for line in bank.query(*setup)["plan"])
+    bank.sign_screening_changes()  # each download renames an entry
+    bank.run(*setup)
     age_s = fetch_backup_age_s(bank)
     bank.run(*backup)
     assert fetch_backup_age_s(bank) < age_s
@@ -133,7 +135,8 @@ def run_year(production: ProductionNetwork) -> None:
     assert len(expiry_warnings) == len(banks)
     for warning in expiry_warnings:
         assert re.match("Old copies .*anna-meier.*hub.*prometheus", warning["message"])
-    assert all(warning["remedy"] and warning["subject"] != "time zone" for warning in warnings)
+    assert all(warning["remedy"] for warning in warnings)
+    assert not {"time zone", "four eyes"} & {warning["subject"] for warning in warnings}
     for series in ("backups", "key-backups"):
         assert len(list((folder / series).iterdir())) == 7 * len(banks)
     production.fund(production.bank_a, "1.00")
