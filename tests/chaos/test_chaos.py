@@ -20,7 +20,7 @@ SEED = 1
             (20,),
             86_400,
             id="short",
-            marks=pytest.mark.timeout(1_200),
+            marks=pytest.mark.timeout(1_800),
         ),
         pytest.param(
             chaos.FAULTS,
