@@ -230,7 +230,10 @@ async def _plan_import(
         if date and current.is_newer_than(date, unix_ms()):
             context.warn(f"The list {name} in force is newer than its file, and was kept.")
             return []
-        if problem := list_import.describe_list_regression(current, content, unix_ms()):
+        retaining = await store.read(list_import.find_lists_with_retained_entries, set[str]())
+        if problem := list_import.describe_list_regression(
+            current, content, unix_ms(), name in retaining
+        ):
             raise OperationalError(
                 f"{problem}; download it again, or use `tallystick fraud screening import --force`"
             )

@@ -22,7 +22,11 @@ from tallystick.services.books.compliance.screening.lists import (
     list_versions,
 )
 from tallystick.services.books.compliance.screening.policy import Delisting
-from tallystick.services.books.compliance.screening.signed_log import lock_policy, request_change
+from tallystick.services.books.compliance.screening.signed_log import (
+    list_proposals,
+    lock_policy,
+    request_change,
+)
 from tallystick.services.books.compliance.screening.tables import LIST_NAME_MAX
 from tallystick.services.books.database.store.access_log import (
     OPERATOR_AUTHOR,
@@ -91,7 +95,8 @@ def import_list(
         (version for version in list_versions(connection, bank) if version.name == name), None
     )
     if current_version is not None and not force:
-        problem = describe_list_regression(current_version, sanctions_list, now_ms)
+        has_retained = name in find_lists_with_retained_entries(connection, bank)
+        problem = describe_list_regression(current_version, sanctions_list, now_ms, has_retained)
         if problem:
             raise OperationalError(
                 f"{problem}. Download it again, or pass --force if this is intended"
@@ -144,10 +149,23 @@ def describe_future_date(sanctions_list: SanctionsList, now_ms: int) -> str:
     )
 
 
-def describe_list_regression(current: ListVersion, new: SanctionsList, now_ms: int) -> str:
-    """Return why a list looks older or less complete than the one in force, or ""."""
+def find_lists_with_retained_entries(connection: Connection, bank: int) -> set[str]:
+    """Return the lists that keep entries whose removal waits for signatures."""
+    changes = (proposal.change for proposal in list_proposals(connection, bank))
+    return {change.name for change in changes if isinstance(change, Delisting) and change.marks}
+
+
+def describe_list_regression(
+    current: ListVersion, new: SanctionsList, now_ms: int, has_retained: bool = False
+) -> str:
+    """Return why a list looks older or less complete than the one in force, or "".
+
+    Beside retained entries, every later file looks short, and its new entries must still apply.
+    """
     if new.published and current.is_newer_than(new.published, now_ms):
         return f"this list is dated {new.published}, but the one in force {current.published}"
+    if has_retained:
+        return ""
     for label, before, after in (
         ("entries", current.entries, len(new.entries)),
         ("names", current.names, new.name_count),

@@ -194,6 +194,17 @@ async def test_small_removals_add_up_against_the_signed_allowance(desk):
     assert await desk.is_hit()  # the signatures covered only the earlier listing
 
 
+async def test_unsigned_removals_never_keep_out_a_new_entry(desk):
+    await desk.set_up()
+    fillers = [ListEntry(f"F{n}", "organization", f"Tolvermere {n}") for n in range(24)]
+    for count in (24, 16, 8):
+        await desk.bank.publish_list(VARNIK, *fillers[:count])
+    await desk.bank.name(desk.parties.twin, "Zandovar")
+    await desk.bank.publish_list(VARNIK, OTHERS[1])
+    assert await desk.bank.is_hit(desk.parties.own, desk.parties.twin)
+    assert (await desk.read(lists.list_versions))[0].entries == 26
+
+
 async def test_altered_entry_counts_as_a_removal_but_a_new_alias_does_not(desk):
     for change, count in (
         ({"name": "Nobody"}, 1),
