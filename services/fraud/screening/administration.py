@@ -7,7 +7,12 @@ from sqlalchemy import Connection, inspect
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.identifier_codes import parse_free_form_bic
 from tallystick.network.wire.bank_directory import Banks
-from tallystick.services.books.compliance.screening.hits import ListMatch, ScreenedParty, count_hits
+from tallystick.services.books.compliance.screening.hits import (
+    ListMatch,
+    ScreenedParty,
+    count_hits,
+    count_reopened_hits,
+)
 from tallystick.services.books.compliance.screening.lists import (
     SILENT_MS,
     ListVersion,
@@ -31,6 +36,14 @@ class BankStatus(NamedTuple):
     lists: list[ListVersion]
     progress: Progress | None
     hits: dict[str, int]
+    reopened_count: int = 0
+    """How many of the open hits a restore has reopened."""
+
+    @property
+    def hits_by_decision(self) -> dict[str, int]:
+        """The hits by the officers' last recorded decision, which a restore does not change."""
+        hits, count = self.hits, self.reopened_count
+        return hits | {"open": hits["open"] - count, "cleared": hits["cleared"] + count}
 
     @property
     def is_in_force(self) -> bool:
@@ -86,7 +99,9 @@ def read_bank_status(connection: Connection, bank: int) -> BankStatus:
     """Read the state of a bank's screening."""
     lists = list_versions(connection, bank)
     progress = load_progress(connection, bank)
-    return BankStatus(lists, progress, count_hits(connection, bank))
+    return BankStatus(
+        lists, progress, count_hits(connection, bank), count_reopened_hits(connection, bank)
+    )
 
 
 async def search_lists(

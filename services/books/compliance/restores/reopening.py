@@ -64,7 +64,7 @@ def _reopen_cleared_hits(connection: Connection, vault: Vault, bank: int, now_ms
     held_digests = select(STOPPED.c.digest).filter_by(state="held")
     held = set(connection.scalars(select(BLOCKED.c.hit).where(BLOCKED.c.digest.in_(held_digests))))
     freeze_state = case((HITS.c.freeze_state == "lift", "done"))  # which keeps the freeze
-    reopening = update(HITS).values(state="open", decided_ms=None, freeze_state=freeze_state)
+    reopening = update(HITS).values(state="open", freeze_state=freeze_state)
     for hit in hits:
         if hit.person in unerased_people and (hit.party.role != UNAPPLIED or hit.id in held):
             connection.execute(reopening.filter_by(id=hit.id))

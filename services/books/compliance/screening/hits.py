@@ -283,6 +283,12 @@ def count_hits(connection: Connection, bank: int) -> dict[str, int]:
     return {state: counts_by_state.get(state, 0) for state in ("open", "cleared", "confirmed")}
 
 
+def count_reopened_hits(connection: Connection, bank: int) -> int:
+    """Return the number of open hits that were cleared before a restore, and so keep that time."""
+    is_reopened = HITS.c.bank == bank, HITS.c.state == "open", HITS.c.decided_ms.is_not(None)
+    return connection.scalar(select(func.count()).where(*is_reopened)) or 0
+
+
 def add_hit(
     connection: Connection,
     vault: Vault,

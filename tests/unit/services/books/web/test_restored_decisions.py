@@ -21,6 +21,7 @@ from tallystick.services.books.compliance.screening.hits import (
 from tallystick.services.books.compliance.screening.lists import read_current_digest
 from tallystick.services.books.database.store.tables import STORE_METADATA
 from tallystick.services.db.connections import open_database
+from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
 from tallystick.services.iso.messages.payment_status import Verdict
@@ -84,6 +85,12 @@ def test_lost_confirmation_reopens_the_hit_once(gateway):
     assert has_current_lists(gateway)
     restore()
     start_witness(gateway)
+    status = gateway.run(gateway.database.read(read_bank_status, ALDER))
+    assert (status.hits["open"], status.reopened_count, status.hits_by_decision["open"]) == (
+        1,
+        1,
+        0,
+    )
     listed, clean = gateway.receive(NAME), gateway.receive("Henrike Aldous")
     assert not gateway.is_delivered(clean)
     gateway.bank.import_name("ANOTHER, Person")
