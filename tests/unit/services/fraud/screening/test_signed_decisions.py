@@ -202,7 +202,7 @@ async def test_unsigned_removals_never_keep_out_a_new_entry(desk):
     await desk.bank.name(desk.parties.twin, "Zandovar")
     await desk.bank.publish_list(VARNIK, OTHERS[1])
     assert await desk.bank.is_hit(desk.parties.own, desk.parties.twin)
-    assert (await desk.read(lists.list_versions))[0].entries == 26
+    assert (await desk.read(lists.list_versions))[0].entries == 1 + len(OTHERS + fillers)
 
 
 async def test_altered_entry_counts_as_a_removal_but_a_new_alias_does_not(desk):
