@@ -38,7 +38,7 @@ def test_session_decrypts_with_same_secret_until_expiry() -> None:
 
 def test_tampered_session_is_rejected() -> None:
     cookie = SESSIONS.encrypt_session(IDENTITY)
-    for offset in range(0, len(cookie) - 2, 7):
+    for offset in range(0, len(cookie.rstrip("=")) - 1, 7):  # the last letter has unused bits
         letter = "A" if cookie[offset] != "A" else "B"
         assert SESSIONS.decrypt_session(cookie[:offset] + letter + cookie[offset + 1 :], 0) is None
     for text in ("", "x", "é", cookie[:20], "A" * 5_000):
