@@ -123,8 +123,8 @@ class AmountBlocking:
                 state=step.state or payment.state,
                 due_ms=now_ms + delay_ms if draft or step.rechecks else None,
                 refusal=payment.refusal if step.refusal is None else step.refusal,
-                sent_until_ms=draft.valid_until_ms
-                if draft and draft.add
+                sent_until_ms=(draft.valid_until_ms if draft.add else 0)
+                if draft
                 else payment.sent_until_ms,
             )
             if is_updated and draft:
@@ -171,7 +171,7 @@ def _plan_outgoing(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
 
 def _plan_block(enforcement: Enforcement) -> _Step:
     payment = enforcement.payment
-    if payment.is_waived or enforcement.placed_minor:
+    if payment.is_waived or (enforcement.placed_minor and not enforcement.has_lost_block):
         return _Step()
     if payment.refusal == RejectReason.NOT_PERMITTED.code:  # which never changes
         return _Step()
@@ -187,20 +187,20 @@ def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     state = enforcement.payment.state
     if state in ("released", "returned"):
         return _Step(state)  # an undelivered message is screened again after each decision
-    # While the amount is blocked, a return can only be that of another payment with this UETR.
-    outcome = None if state == "held" and enforcement.blocked_minor else enforcement.outcome
-    if outcome == "settled":
-        return _Step("returned", refusal="")
-    if outcome == "pending" or state == "return_sent":
-        return _Step("return_sent", rechecks=True)
-    if state == "return_due":
-        return _Step(rechecks=True)
+    # While the first block lasts, a return can only be that of another payment with this UETR.
+    is_untouched = state == "held" and enforcement.blocked_minor and not enforcement.was_lifted
+    outcome = None if is_untouched else enforcement.outcome
+    if outcome in ("settled", "pending") or state in ("return_due", "return_sent"):
+        return _plan_return(snapshot, enforcement)
     if state == "returning":
         if enforcement.find_return_error():
             return _Step("held", rechecks=True)
         return _plan_lift(snapshot, enforcement, _Step("return_due", rechecks=True, refusal=""))
     if not enforcement.is_cleared:
-        return _plan_block(enforcement) if enforcement.lacks_block else _Step(refusal="")
+        if enforcement.lacks_block or enforcement.has_lost_block:
+            return _plan_block(enforcement)
+        # A return that a restore has voided may still reach the ledger.
+        return _Step(refusal="", rechecks=enforcement.was_lifted and enforcement.blocked_minor > 0)
     if enforcement.seized_minor:
         return _Step()
     if enforcement.has_message and not _is_screened(snapshot.connection, enforcement.payment):
@@ -208,12 +208,30 @@ def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     return _plan_lift(snapshot, enforcement, _Step("released", refusal=""))
 
 
+def _plan_return(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
+    """Block the amount again after a rejected return, until another attempt reaches the ledger."""
+    payment, outcome = enforcement.payment, enforcement.outcome
+    if outcome in ("settled", "pending"):
+        step = (
+            _Step("returned", refusal="")
+            if outcome == "settled"
+            else _Step("return_sent", rechecks=True)
+        )
+        if outcome == "pending" and payment.state != "return_sent":
+            return step
+        return _plan_lift(snapshot, enforcement, step) if enforcement.was_lifted else step
+    if (outcome == "failed" or payment.refusal) and enforcement.has_lost_block:
+        return _plan_block(enforcement)._replace(rechecks=True)
+    return _Step(rechecks=True)
+
+
 def _plan_lift(snapshot: ReadSnapshot, enforcement: Enforcement, next_step: _Step) -> _Step:
     """Return `next_step` once the amount is not blocked, and no block can still be ordered."""
     if enforcement.blocked_minor:
         return _Step(blocks=False)
     may_arrive = snapshot.as_of.time_ms <= enforcement.payment.sent_until_ms
-    return _Step(rechecks=True) if may_arrive and not enforcement.placed_minor else next_step
+    may_be_blocked = not enforcement.placed_minor or enforcement.has_lost_block
+    return _Step(rechecks=True) if may_arrive and may_be_blocked else next_step
 
 
 def _is_screened(connection: Connection, payment: StoppedPayment) -> bool:

@@ -394,7 +394,8 @@ class HitEnforcement:
         if blocks:
             amount = payment.asset, payment.amount_minor
             return Restrict(*self._build_envelope(), *target, flag, 0, *amount)
-        return Restrict(*self._build_envelope(), *target, 0, flag)
+        root = ZERO if payment.state == "held" else payment.digest  # a return can fail
+        return Restrict(*self._build_envelope(root), *target, 0, flag)
 
     def _build_envelope(
         self, payload_root: bytes = ZERO

@@ -63,6 +63,13 @@ class Enforcement:
     """The account's balance less all blocked amounts. It is negative if they exceed it."""
     is_returnable: bool = False
     """Whether the gateway can write a pacs.004 that identifies this payment."""
+    was_lifted: bool = False
+    """Whether its block has ended before, even if it is blocked again."""
+
+    @property
+    def has_lost_block(self) -> bool:
+        """Whether the amount is free again in the bank's own account, as it is for a return."""
+        return self.is_pooled and self.was_lifted and not (self.blocked_minor or self.seized_minor)
 
     @property
     def is_cleared(self) -> bool:
@@ -131,9 +138,10 @@ class Enforcement:
     def _describe_incoming_step(self) -> str:
         if self.payment.state != "held":
             if self.outcome == "failed":
+                block = "blocked again" if self.blocked_minor else "no longer blocked"
                 return (
-                    "The ledger or the gateway rejected the return, and the amount is no longer "
-                    "blocked. The return's pacs.002 has the reason."
+                    f"The ledger or the gateway rejected the return, and the amount is {block}. "
+                    "The return's pacs.002 has the reason."
                 )
             return "The return has not settled yet."
         if self.is_cleared:
@@ -166,7 +174,9 @@ def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforce
     else:
         outcome, position = _read_outcome(snapshot, payment)
     is_overtaken = outcome == "unordered" and _has_lost_id_to_marker(snapshot, payment)
-    placed_minor, blocked_minor, seized_minor = _read_blocks(snapshot, payment, position)
+    placed_minor, blocked_minor, seized_minor, was_lifted = _read_blocks(
+        snapshot, payment, position
+    )
     hits = load_payment_hit_states(connection, payment)
     is_returnable = has_message = connection.scalar(request_query) is not None
     if derive_hit_id(NO_MESSAGE, payment.digest) in hits:
@@ -183,6 +193,7 @@ def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforce
         is_pooled=payment.account in pooled_accounts,
         has_message=has_message,
         is_returnable=is_returnable,
+        was_lifted=was_lifted,
         placed_minor=placed_minor,
         blocked_minor=blocked_minor,
         seized_minor=seized_minor,
@@ -269,13 +280,13 @@ def _load_outcomes(
 
 def _read_blocks(
     snapshot: ReadSnapshot, payment: StoppedPayment, end_position: int
-) -> tuple[int, int, int]:
-    """Return the largest, the current and the seized amount of a payment's block."""
+) -> tuple[int, int, int, bool]:
+    """Return a block's largest, current and seized amount, and whether it has ever ended."""
     table = snapshot.tables.controls.restrictions
     query = select(table).filter_by(bank=payment.bank, subject=payment.account, by_authority=False)
     overflow = query.filter_by(reference=OVERFLOW_REFERENCE, position=end_position)
     if not payment.is_incoming and snapshot.connection.execute(overflow).first():
-        return payment.amount_minor, payment.amount_minor, 0
+        return payment.amount_minor, payment.amount_minor, 0, False
     query = query.filter_by(reference=payment.digest).where(table.c.asset.in_((payment.asset, "")))
     versions = snapshot.connection.execute(query.order_by(table.c.position, table.c.step)).all()
     seized_minor = sum(
@@ -287,6 +298,7 @@ def _read_blocks(
         max((row.amount_minor for row in versions), default=0),
         sum(row.amount_minor for row in versions if row.ended is None),
         seized_minor,
+        any(before.amount_minor and not after.amount_minor for before, after in pairwise(versions)),
     )
 
 

@@ -14,6 +14,7 @@ from tallystick.services.books.backup.screening_state import (
 )
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.compliance.cases.stopped_payment_queries import describe_screening
+from tallystick.services.books.compliance.restores.reopening import reopen_decisions
 from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
 from tallystick.services.books.compliance.screening.records import SCREENING_RECORDS
 from tallystick.services.books.compliance.screening.requests import (
@@ -486,3 +487,31 @@ def test_restore_neither_delivers_a_returned_payment_nor_returns_a_delivered_one
         else:
             gateway.bank.decide(name, "confirm_hit")
             assert "still held back" in gateway.decide_payment(name, "return_payment").text
+
+
+def test_block_is_placed_again_while_a_return_is_void_or_rejected(tmp_path):
+    name = "Ravenko Stellmire"
+    with open_receiving_bank(tmp_path, level=9) as gateway:
+        incoming, ledger, account = hold_back(gateway, name), gateway.ledger, gateway.account
+
+        def read_progress():
+            gateway.work()
+            return gateway.read_payment(name)["state"], gateway.read_blocked_minor(incoming.raw)
+
+        def pay_attempt(number, payee):
+            id_ = derive_payment_id("pacs.004", incoming.uetr, number)
+            ledger.seal(ledger.make_transfer(account, payee, AMOUNT_MINOR, payment_id=id_))
+
+        gateway.bank.decide(name, "confirm_hit")
+        gateway.decide_payment(name, "return_payment")
+        assert read_progress() == ("return_sent", 0)
+        gateway.run(gateway.database.write(reopen_decisions, gateway.vault, ledger.now_ms))
+        assert read_progress() == ("held", AMOUNT_MINOR)
+        gateway.decide_payment(name, "return_payment")
+        assert read_progress() == ("return_sent", 0)
+        pay_attempt(1, account)  # the marker of a rejection
+        assert read_progress() == ("return_sent", AMOUNT_MINOR)
+        assert "blocked again" in gateway.close_case(name).text
+        ledger.seal(ledger.make_issue(account, AMOUNT_MINOR))
+        pay_attempt(2, gateway.birch)
+        assert read_progress() == ("returned", 0)
