@@ -31,6 +31,7 @@ from tallystick.services.fraud.screening.hit_alerts import Finding, record_findi
 from tallystick.services.fraud.screening.incoming_payments import IncomingScreening
 from tallystick.services.fraud.screening.late_screening import screen_earlier_payments
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
+from tallystick.services.fraud.screening.missing_messages import MissingMessages
 from tallystick.services.fraud.screening.screener import Screener
 
 PAGE_SIZE: Final = 50
@@ -41,6 +42,7 @@ MESSAGE_INTERVAL_S: Final = 0.05
 REQUEST_INTERVAL_S: Final = 0.25
 """Longer, because a small batch of outgoing payments is screened when a node asks."""
 DIRECTORY_INTERVAL_S: Final = 1.0
+CREDIT_INTERVAL_S: Final = 2.0
 RETRY_DELAY_S: Final = 5.0
 RESCREEN_MS: Final = 24 * 3_600_000
 LATE_ENTRY_MS: Final = 300_000
@@ -75,6 +77,7 @@ class BackgroundScreening:
         self._books, self._vault = screener.books, screener.vault
         self._scans: dict[int, _DirectoryScan] = {}
         self.incoming = IncomingScreening(screener, clock_ms)
+        self.missing = MissingMessages(screener, clock_ms)
         self._known_lists: dict[int, LoadedLists] = {}
         watch = self._books.database.watch
         self._message_changes = watch(Topic.REQUESTS, Topic.LEDGER, Topic.RECORDS)
@@ -89,7 +92,10 @@ class BackgroundScreening:
         messages = self.incoming.screen_messages, self._message_changes, MESSAGE_INTERVAL_S
         requests = self.screen_requests, self._request_changes, REQUEST_INTERVAL_S
         directories = self.screen_directories, self._directory_changes, DIRECTORY_INTERVAL_S
+        blocks = self._books.database.watch(Topic.LEDGER)
+        missing = self.missing.hold_credits, blocks, CREDIT_INTERVAL_S
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._run_repeatedly("checking credits", *missing))
             tasks.create_task(self._run_repeatedly("screening messages", *messages))
             tasks.create_task(self._run_repeatedly("screening requests", *requests))
             tasks.create_task(self._run_repeatedly("rescreening", *directories))

@@ -23,8 +23,15 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
+from tallystick.services.books.compliance.cases.credit_legs import (
+    CreditLeg,
+    build_credits,
+    read_credit_legs,
+    read_credit_page,
+)
 from tallystick.services.books.compliance.cases.unlisted_hits import (
     NO_MESSAGE,
+    NO_MESSAGE_REASON,
     Credit,
     derive_hit_id,
     hold_credit,
@@ -32,20 +39,15 @@ from tallystick.services.books.compliance.cases.unlisted_hits import (
 from tallystick.services.books.compliance.screening.hits import clear_hit, load_hits
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
 from tallystick.services.books.database.cursor import (
-    decode_position,
     first_block_position,
 )
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.gaps import stop_before_gap
 from tallystick.services.db.changes import FALLBACK_S, Topic
 from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.screening.unapplied_credits import (
-    CreditLeg,
-    build_credits,
-    read_credit_legs,
+    derive_received_key,
     select_without_message,
 )
 from tallystick.services.iso.store import interbank_store
@@ -56,8 +58,6 @@ from tallystick.services.personal_data.vault import Vault
 
 POLL_INTERVAL_S: Final = 2.0
 """Interval between two searches for payments without a message."""
-PAGE_MAX: Final = 2_000
-"""Maximum number of payments read by one query."""
 MISSING_MAX: Final = 100_000
 """The search pauses while this many messages are being requested."""
 RETRY_MS: Final = 30_000
@@ -70,10 +70,6 @@ SAVE_INTERVAL_MS: Final = 60_000
 """Interval at which the checked position is stored."""
 
 log = structlog.get_logger("iso")
-
-_REASON: Final = (
-    "No ISO 20022 message fits this credit, so its debtor was not screened. Ask the payer's bank."
-)
 
 
 @dataclass(slots=True)
@@ -114,7 +110,8 @@ class LostMessages:
                 log.warning("banks_without_messages names an unknown bank", name=name)
         since_ms = self._clock_ms() - FIRST_SEARCH_MS
         position = await self._books.run_query(_starting_position, since_ms)
-        await self._books.database.write(_save_position, position, await self._find_exempt_banks())
+        exempt_banks = await self._find_exempt_banks()
+        await self._books.database.write(_save_position, position, exempt_banks, self._grace_ms)
         return position
 
     async def run(self) -> None:
@@ -145,7 +142,7 @@ class LostMessages:
         await self._handle_missing(now_ms)
         if now_ms - self._saved_ms >= SAVE_INTERVAL_MS:
             position = min((leg.position - 1 for leg in self._missing), default=position)
-            await self._books.database.write(_save_position, position, exempt_banks)
+            await self._books.database.write(_save_position, position, exempt_banks, self._grace_ms)
             self._saved_ms = now_ms
 
     async def _find_exempt_banks(self) -> list[int]:
@@ -164,7 +161,7 @@ class LostMessages:
         for positions in batched(overdue_positions):
             for credit in await books.run_query(self._read_overdue_credits, positions):
                 await books.database.write_durably(
-                    hold_credit, self._vault, credit, NO_MESSAGE, _REASON
+                    hold_credit, self._vault, credit, NO_MESSAGE, NO_MESSAGE_REASON
                 )
         await asyncio.gather(*(self._request(bank, legs, now_ms) for bank, legs in due.items()))
         for leg, message in list(self._missing.items()):
@@ -176,16 +173,16 @@ class LostMessages:
 
     async def _request(self, bank: int, legs: Sequence[CreditLeg], now_ms: int) -> None:
         """Ask one bank for messages, and stop asking for those that have arrived or never will."""
-        keys = list({leg.key for leg in legs})
+        keys = list({derive_received_key(leg) for leg in legs})
         sender = require_present(self._sender, "only a gateway with `hand_over` requests messages")
         replies = dict(
             zip(keys, await sender.request_resend(bank, [key.id for key in keys]), strict=True)
         )
         arrived = await self._books.database.read(interbank_store.existing_keys, keys)
         for leg in legs:
-            message, reply = self._missing[leg], replies[leg.key]
+            message, reply = self._missing[leg], replies[derive_received_key(leg)]
             message.retry_ms = None
-            if leg.key in arrived:
+            if derive_received_key(leg) in arrived:
                 log.info("recovered a lost message", payment=leg.id.hex(), bank=bank)
             elif reply.is_final or now_ms - message.detected_ms > GIVE_UP_MS:
                 log.error(
@@ -203,13 +200,7 @@ class LostMessages:
         """Return the next credits without a message, each with whether it can be requested, the
         position to continue from, and whether more may follow.
         """
-        viewer = Viewer("iso", participant=self._bank)
-        snapshot, _ = stop_before_gap(snapshot, viewer, decode_position(after))
-        position, last = snapshot.tables.payments.c.position, max(after, snapshot.last_position)
-        legs = read_credit_legs(snapshot, self._bank, position.between(after + 1, last), PAGE_MAX)
-        if has_more := len(legs) == PAGE_MAX:  # the page may end within a payment
-            last = legs[-1].position
-            legs += read_credit_legs(snapshot, self._bank, position == last)
+        legs, last, has_more = read_credit_page(snapshot, self._bank, after)
         if not (legs := select_without_message(snapshot, self._vault, legs)):
             return {}, last, has_more
         peers = set(snapshot.connection.scalars(select(HUB_CARDS.c.bank)) if self._sender else ())
@@ -261,10 +252,12 @@ def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:
     return first_block_position(snapshot.as_of.height + 1 if height is None else height) - 1
 
 
-def _save_position(connection: Connection, position: int, exempt_banks: Sequence[int]) -> None:
+def _save_position(
+    connection: Connection, position: int, exempt_banks: Sequence[int], grace_ms: int
+) -> None:
     connection.execute(select(GATEWAY.c.number).with_for_update())  # one writer at a time
     connection.execute(delete(CHECKED_POSITION))
     connection.execute(
-        insert(CHECKED_POSITION),
+        insert(CHECKED_POSITION).values(grace_ms=grace_ms),
         {"position": position, "exempt_banks": " ".join(map(str, exempt_banks))},
     )

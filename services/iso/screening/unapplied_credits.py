@@ -4,26 +4,23 @@ Such a credit has a UETR, or the hash of a message that awaits its payment. Any 
 told from that of a payment request. `delivery.lost_messages` acts on these credits.
 """
 
-from collections import Counter
 from collections.abc import Collection, Sequence
 from functools import lru_cache
-from hashlib import sha256
-from typing import Any, NamedTuple
 
-from sqlalchemy import ColumnElement, Select, Table, exists, or_, select, tuple_
+from sqlalchemy import ColumnElement, Table, exists, or_, select
 
-from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.compliance.alerts.store import AlertSource
 from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.books.compliance.cases.credit_legs import (
+    CreditLeg,
+    build_credits,
+    read_credit_legs,
+)
 from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, Credit
-from tallystick.services.books.compliance.screening.hits import BlockedPayment
 from tallystick.services.books.compliance.screening.tables import STOPPED
-from tallystick.services.books.database.cursor import decode_position, first_block_position
+from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.ethereum.digest_cache import DigestCache
-from tallystick.services.books.index.projection.decoded_transactions import ISSUE, SEIZE
-from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side
@@ -32,33 +29,9 @@ from tallystick.services.iso.store.stored_messages import decrypt_intact
 from tallystick.services.personal_data.vault import Vault
 
 
-class CreditLeg(NamedTuple):
-    """A settled leg of another bank's payment."""
-
-    position: int
-    id: bytes
-    payer_bank: int
-    commitment: bytes | None
-    payer: bytes
-    payee: bytes
-    asset: str
-    amount_minor: int
-    is_repeated: bool
-    """Whether an earlier leg from this payer has used up the message with this id and hash."""
-
-    @property
-    def key(self) -> Key:
-        """The key of its message."""
-        return Key(Side.RECEIVED, self.payer_bank, self.id)
-
-
-def read_credit_legs(
-    snapshot: ReadSnapshot, bank: int, condition: ColumnElement[bool], limit: int | None = None
-) -> list[CreditLeg]:
-    """Return a bank's credits whose rows of `payments` meet a condition, in ledger order."""
-    tables = snapshot.tables
-    query = _select_legs(tables.payments, tables.accounts, tables.assets, bank).where(condition)
-    return [CreditLeg(*row) for row in snapshot.connection.execute(query.limit(limit))]
+def derive_received_key(leg: CreditLeg) -> Key:
+    """Return the key of a credit's message."""
+    return Key(Side.RECEIVED, leg.payer_bank, leg.id)
 
 
 def select_without_message(
@@ -70,7 +43,9 @@ def select_without_message(
     query = select(PASSED.c.root).where(PASSED.c.until_ms.is_not(None), PASSED.c.root.in_(roots))
     roots = set(connection.scalars(query)) if roots else roots
     legs = [leg for leg in legs if parse_uetr_id(leg.id) or leg.commitment in roots]
-    rows = list(interbank_store.fetch_rows(connection, [leg.key for leg in legs]).values())
+    rows = list(
+        interbank_store.fetch_rows(connection, [derive_received_key(leg) for leg in legs]).values()
+    )
     messages = decrypt_intact(lambda part: interbank_store.decrypt_messages(vault, part), rows)
     announced = {
         (row.key, row.root, message.payer, message.payee, message.asset, message.amount_minor)
@@ -81,31 +56,16 @@ def select_without_message(
         leg
         for leg in legs
         if leg.is_repeated
-        or (leg.key, leg.commitment, leg.payer, leg.payee, leg.asset, leg.amount_minor)
+        or (
+            derive_received_key(leg),
+            leg.commitment,
+            leg.payer,
+            leg.payee,
+            leg.asset,
+            leg.amount_minor,
+        )
         not in announced
     ]
-
-
-def build_credits(
-    snapshot: ReadSnapshot, bank: int, legs: Sequence[CreditLeg], now_ms: int
-) -> list[Credit]:
-    """Add up each payment's legs by account and asset.
-
-    Each sum needs its own reference. The bank's own account gets the payment's digest, because the
-    ledger accepts no other there.
-    """
-    pooled_accounts, digests = list_pooled_accounts(snapshot, bank), DigestCache()
-    totals = Counter[CreditLeg]()
-    for leg in sorted(legs, key=lambda leg: leg.payee not in pooled_accounts):
-        totals[leg._replace(amount_minor=0, is_repeated=False)] += leg.amount_minor
-    by_reference: dict[bytes, Credit] = {}
-    for leg, total_minor in totals.items():
-        reference = digests.get_digest(snapshot.connection, decode_position(leg.position))
-        while reference in by_reference:
-            reference = sha256(reference).digest()
-        blocked = BlockedPayment(reference, leg.payee, leg.id, leg.asset, total_minor, now_ms)
-        by_reference[reference] = Credit(bank, leg.position, leg.payer, blocked)
-    return list(by_reference.values())
 
 
 def find_unapplied(
@@ -160,26 +120,4 @@ def _select_is_followed(payments: Table, restrictions: Table, bank: int) -> Colu
     return or_(
         exists().where(*is_repaid, later.position > credit.position),
         exists().where(*is_blocked, block.position > credit.position),
-    )
-
-
-@lru_cache(maxsize=2)
-def _select_legs(payments: Table, accounts: Table, assets: Table, bank: int) -> Select[Any]:
-    payer, payee = accounts.alias("payer"), accounts.alias("payee")
-    leg, earlier = payments.c, payments.alias("earlier").c
-    is_repeated = exists().where(
-        *(earlier[name] == leg[name] for name in ("request", "id", "payer", "status")),
-        tuple_(earlier.position, earlier.leg) < tuple_(leg.position, leg.leg),
-    )
-    return (
-        select(leg.position, leg.id, payer.c.participant, leg.request, payer.c.account)
-        .add_columns(payee.c.account, assets.c.code, leg.amount_minor, is_repeated)
-        .join_from(payments, payer, payer.c.number == leg.payer)
-        .join(payee, payee.c.number == leg.payee)
-        .join(assets, assets.c.number == leg.asset)
-        .where(
-            leg.status == int(Status.SETTLED), leg.kind.not_in((ISSUE, SEIZE)), leg.amount_minor > 0
-        )
-        .where(payee.c.participant == bank, payer.c.participant != bank)
-        .order_by(leg.position, leg.leg)
     )

@@ -47,9 +47,11 @@ CHECKED_POSITION: Final = Table(
     STORE,
     Column("position", NUMBER, primary_key=True, autoincrement=False),
     Column("exempt_banks", Text),
+    Column("grace_ms", NUMBER),
 )
 """One row: the ledger position up to which lost messages were searched for (`lost_messages`), and
-the numbers of the `banks_without_messages`, separated by spaces.
+the numbers of the `banks_without_messages`, separated by spaces. The fraud service reads these, and
+the grace period, to continue the search while the gateway is down.
 """
 
 HUB_CARDS: Final = Table(

@@ -31,6 +31,9 @@ UNAPPLIED: Final = "unapplied credit"
 """The role of the party in the hit of such a credit."""
 NO_MESSAGE: Final = "Credit without a message"
 """The title of the alert, by which reports also recognize the credit."""
+NO_MESSAGE_REASON: Final = (
+    "No ISO 20022 message fits this credit, so its debtor was not screened. Ask the payer's bank."
+)
 
 
 class Credit(NamedTuple):

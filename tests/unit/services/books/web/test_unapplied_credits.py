@@ -12,6 +12,7 @@ from tallystick.services.books.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
 )
+from tallystick.services.fraud.screening.missing_messages import MissingMessages
 from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.payment.returns import NO_MESSAGE_ID, may_omit_message
 from tallystick.services.iso.payment.routing import DirectoryRouter
@@ -83,6 +84,33 @@ def test_credit_is_unapplied_and_blocked_until_officers_release_it(gateway, tmp_
     gateway.restart()
     pass_grace_period(gateway)
     assert (gateway.read_blocked_minor(credit.raw), is_last_credit_unapplied(gateway)) == (0, False)
+
+
+def test_fraud_service_blocks_a_credit_while_the_gateway_is_down(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        books, clock = gateway.harness.books, lambda: gateway.ledger.now_ms
+        missing = MissingMessages(gateway.bank.screening.screener, clock)
+
+        def store_settings(*exempt):
+            gateway.run(LostMessages(books, gateway.vault, None, ALDER, 20, exempt, clock).start())
+
+        def read_blocks_after(delay_ms, *payments):
+            gateway.run(missing.hold_credits())
+            gateway.ledger.now_ms += delay_ms
+            gateway.run(missing.hold_credits())
+            gateway.bank.enforce()
+            return [gateway.read_blocked_minor(payment.raw) for payment in payments]
+
+        store_settings("birch & sons <bank>")
+        assert read_blocks_after(20_000, pay_without_message(gateway)) == [0]
+        store_settings()
+        announced = gateway.announce("Henrike Aldous")
+        gateway.scenario.seal("received", announced.raw)
+        credit = pay_without_message(gateway)
+        assert read_blocks_after(10_000, credit) == [0]
+        recent = pay_without_message(gateway)
+        assert read_blocks_after(10_000, announced, credit, recent) == [0, AMOUNT_MINOR, 0]
+        assert read_blocks_after(20_000, recent) == [AMOUNT_MINOR]
 
 
 def needs_message(gateway, message):

@@ -20,9 +20,9 @@ async def test_empty_blocks_and_lease_renewals_wake_no_loop(env, monkeypatch):
     stream = ScoringStream(bank.books, env.scorer, ResultBuffer(-1, 7_500, bank.vault))
     loops = (
         stream.run(),
-        bank.background.run(),  # which has three watches
+        bank.background.run(),  # which has four watches
         bank.background.follow_lists(),
         HitEnforcement(bank.screener, account, None).run(),
         LateResults(bank.screener, env.handler, env.monitor, account, None).run(),
     )
-    await check_loops_are_idle(bank.database, loops, 7, index_empty_block, monkeypatch)
+    await check_loops_are_idle(bank.database, loops, 8, index_empty_block, monkeypatch)

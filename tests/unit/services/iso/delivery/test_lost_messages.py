@@ -4,6 +4,7 @@ import pytest
 from sqlalchemy import select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.books.compliance.cases import credit_legs
 from tallystick.services.iso.delivery import lost_messages
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_tables import PASSED
@@ -35,7 +36,7 @@ async def announce_and_settle(fake_ledger, alder, attempt: int = 1) -> None:
 
 @pytest.mark.parametrize("sharded", [False, True])
 async def test_lost_messages_are_delivered_once(fake_ledger, tmp_path, monkeypatch, sharded):
-    monkeypatch.setattr(lost_messages, "PAGE_MAX", 1)
+    monkeypatch.setattr(credit_legs, "PAGE_MAX", 1)
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH, sharded=sharded) as (
         alder,
         birch,

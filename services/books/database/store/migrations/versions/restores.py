@@ -15,3 +15,4 @@ def upgrade() -> None:
     )
     op.create_table("server_identity", sa.Column("identity", sa.String(40), primary_key=True))
     op.add_column("passed_position", sa.Column("exempt_banks", sa.Text))
+    op.add_column("passed_position", sa.Column("grace_ms", _NUMBER))

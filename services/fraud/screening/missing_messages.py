@@ -1,0 +1,74 @@
+"""Holds the credits for which the gateway has stored no message, even while it is down.
+
+A running gateway does the same sooner, and also compares each message's content with its credit.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from sqlalchemy import column, select, table
+
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.compliance.cases.credit_legs import build_credits, read_credit_page
+from tallystick.services.books.compliance.cases.unlisted_hits import (
+    NO_MESSAGE,
+    NO_MESSAGE_REASON,
+    Credit,
+    hold_credit,
+)
+from tallystick.services.books.compliance.screening.tables import SETTINGS
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.fraud.screening.screener import Screener
+
+_MESSAGES: Final = table("passed_messages", column("key"), column("root"))
+_SEARCH: Final = table("passed_position", *map(column, ("position", "exempt_banks", "grace_ms")))
+_SEARCH_QUERY: Final = (
+    select(SETTINGS.c.bank, _SEARCH)
+    .join_from(SETTINGS, _SEARCH, _SEARCH.c.grace_ms.is_not(None))
+    .where(SETTINGS.c.holds_back_hits)
+)
+
+
+class MissingMessages:
+    """Continues the gateway's search from its stored position, if the bank holds back hits."""
+
+    def __init__(self, screener: Screener, clock_ms: Callable[[], int]) -> None:
+        self._books, self._vault, self._clock_ms = screener.books, screener.vault, clock_ms
+        self._position = self._seen_position = self._seen_ms = 0
+        """The credits up to `_seen_position` are checked a grace period after `_seen_ms`."""
+
+    async def hold_credits(self) -> bool:
+        """Check a page of credits whose grace period is over, and return whether more are due."""
+        with suppress(Refused):  # the books report a gap themselves
+            overdue, position, has_more = await self._books.run_query(self._read_page)
+            for credit in overdue:
+                await self._books.database.write_durably(
+                    hold_credit, self._vault, credit, NO_MESSAGE, NO_MESSAGE_REASON
+                )
+            self._position = position
+            return has_more
+        return False
+
+    def _read_page(self, snapshot: ReadSnapshot) -> tuple[list[Credit], int, bool]:
+        connection, now_ms = snapshot.connection, self._clock_ms()
+        if (search := connection.execute(_SEARCH_QUERY).first()) is None:
+            return [], self._position, False
+        if (after := max(self._position, search.position)) >= self._seen_position:
+            self._seen_position, self._seen_ms = snapshot.last_position, now_ms
+        if now_ms - self._seen_ms < search.grace_ms:
+            return [], after, False
+        legs, last, has_more = read_credit_page(snapshot, search.bank, after)
+        keys = {
+            leg: b"\1" + leg.payer_bank.to_bytes(4) + leg.id  # the key of a received message
+            for leg in legs
+            if leg.position <= self._seen_position
+            and parse_uetr_id(leg.id)
+            and str(leg.payer_bank) not in search.exempt_banks.split()
+        }
+        query = select(_MESSAGES).where(_MESSAGES.c.key.in_(list(keys.values())))
+        stored = set(map(tuple, connection.execute(query))) if keys else set()
+        legs = [leg for leg in keys if leg.is_repeated or (keys[leg], leg.commitment) not in stored]
+        overdue = build_credits(snapshot, search.bank, legs, now_ms) if legs else []
+        return overdue, min(last, self._seen_position), has_more
