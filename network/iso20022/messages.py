@@ -95,6 +95,15 @@ def iter_messages(
     return _MessageFinder(schemas, shapes, split_orders=True).find_messages(chunks)
 
 
+def salvage_messages(chunks: Iterable[bytes]) -> Iterator[Message]:
+    """Like `iter_messages`, but yield all that precedes an `Unreadable` part, and stop there."""
+    finder = _MessageFinder(None, None, split_orders=True)
+    try:
+        yield from finder.find_messages(chunks)
+    except Unreadable:
+        yield from finder.take_messages()
+
+
 class _MessageFinder:
     """XML listener that finds headers and documents, and passes their content to a
     `DocumentReader`.
@@ -204,10 +213,7 @@ class _MessageFinder:
     def find_messages(self, chunks: Iterable[bytes]) -> Iterator[Message]:
         """Parse a file, and yield its messages and split orders after each chunk."""
         for _ in parse_incrementally(chunks, self, self._read_ahead if self._shapes else None):
-            if self._reader is not None:
-                self._collect_orders(self._reader)
-            messages, self._messages = self._messages, []
-            yield from messages
+            yield from self.take_messages()
         self._report_orphan_header()
         if not self._message_count:
             raise Unreadable(
@@ -215,6 +221,13 @@ class _MessageFinder:
                 f"namespace that starts with {NAMESPACE}"
             )
         yield from self._messages
+
+    def take_messages(self) -> list[Message]:
+        """Remove and return the messages and split orders that are complete."""
+        if self._reader is not None:
+            self._collect_orders(self._reader)
+        messages, self._messages = self._messages, []
+        return messages
 
     def _collect_orders(self, reader: DocumentReader) -> None:
         """Add each completed pain.001 order as a separate message."""

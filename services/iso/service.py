@@ -208,6 +208,7 @@ async def _assemble_gateway(
     )
     worker = _build_worker(config, database, vault, responses, inquiries)
     intake = _build_intake(database, vault, reporter.zone, inquiries)
+    intake.screen_refused = partial(screening.screen_refused, wallet.account)
     await intake.begin()
     inbox = Inbox(config.folder / "in", intake, responses, worker.accept)
     components = bank, database, intake, inbox, responses, worker, metrics, registry, outbox, vault

@@ -135,6 +135,8 @@ class Intake:
         self._shared_account = shared_account
         self.is_paused = False
         """Set while the outbox is full."""
+        self.screen_refused: Callable[[Iterable[bytes]], Awaitable[None]] | None = None
+        """Receives the content of a refused file or request before its rejection is reported."""
         self._database = database
         self._vault = vault
         self._now_ms = now_ms
@@ -163,8 +165,12 @@ class Intake:
             Refused: `is_overloaded` is set, and a small request has only new payments.
         """
         if len(body) > SMALL_FILE_BYTES_MAX:
-            return await self.ingest_file([body], is_request=True, traceparent=traceparent)
-        return await self._requests.submit(Upload(body, traceparent, is_overloaded))
+            result = await self.ingest_file([body], is_request=True, traceparent=traceparent)
+        else:
+            result = await self._requests.submit(Upload(body, traceparent, is_overloaded))
+        if result.rejection and self.screen_refused:
+            await self.screen_refused([body])
+        return result
 
     async def ingest_small_files(
         self, uploads: Sequence[Upload]

@@ -351,6 +351,8 @@ class Inbox:
                 "The file changed after it was read. Responses to its earlier content remain valid."
             )
             rejection = replace(rejection, sentence=f"{notice} {rejection.sentence}")
+        if self._intake.screen_refused:
+            await self._intake.screen_refused(_read_chunks(file))
         start = await asyncio.to_thread(_read_start, file)
         await self._responses.reject_file(rejection, _original_name(file), start=start)
         return True

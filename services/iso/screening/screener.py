@@ -4,14 +4,16 @@ The fraud service attests the result to the ledger, which stops a hit. The gatew
 whether it must wait before it reports a rejection or delivers a message.
 """
 
+import asyncio
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Final
 
 from sqlalchemy import Connection
 
 from tallystick.common.clock import unix_ms
-from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.messages import Message, salvage_messages
 from tallystick.services.books.compliance.screening import hits
 from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.lists import (
@@ -33,11 +35,12 @@ from tallystick.services.books.compliance.screening.signed_log import read_polic
 from tallystick.services.books.compliance.screening.stopped_payments import find_undecided_ids
 from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import Database
+from tallystick.services.iso.messages.message_ids import derive_conflict_key, is_payment_message
 from tallystick.services.iso.messages.payment_status import HELD, REJECTED, Verdict
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store.message_store import MessageRow
-from tallystick.services.iso.store.stored_messages import split_subject_ids
+from tallystick.services.iso.store.stored_messages import encrypt_messages, split_subject_ids
 from tallystick.services.personal_data.vault import SubjectErased, Vault
 
 INTERVAL_S: Final = 0.1
@@ -45,6 +48,7 @@ UNWAITED_MAX: Final = 100
 """Up to this many payments are submitted at once. The service screens them when a node asks."""
 STALL_S: Final = 10.0
 """Payments stop waiting to be screened if none of them has been screened for this long."""
+REFUSED_BATCH_SIZE: Final = 500
 
 
 class MessageScreening:
@@ -106,6 +110,24 @@ class MessageScreening:
         if rejected and (rejected := await self._database.read(self._select_new, payer, rejected)):
             await self._database.write_durably(self.add_attempts, payer, rejected)
         return await self.withhold_rejections(payer, (row for row, _ in rejected), verdicts)
+
+    async def screen_refused(self, payer: bytes, chunks: Iterable[bytes]) -> None:
+        """Have the readable payments of a refused file screened as attempts. Their keys depend on
+        their content, so they never stand in for a corrected payment with the same UETR.
+        """
+        payments, now_ms = filter(is_payment_message, salvage_messages(chunks)), self._now_ms()
+
+        def build_requests() -> list[ScreeningRequest]:
+            batch, requests = list(islice(payments, REFUSED_BATCH_SIZE)), []
+            for row, message in zip(encrypt_messages(self._vault, batch, {}), batch, strict=True):
+                key = attempt_request_key(payer, derive_conflict_key(row.key, message))
+                names = row.people, extract_parties(message.canonical)
+                requests.append(ScreeningRequest(key, self._bank, payer, None, now_ms, *names))
+            return requests
+
+        if await self._database.read(list_versions, self._bank):
+            while requests := await asyncio.to_thread(build_requests):
+                await self._database.write_durably(add_requests, self._vault, requests)
 
     def add_attempts(
         self, connection: Connection, payer: bytes, payments: Sequence[tuple[MessageRow, Message]]
