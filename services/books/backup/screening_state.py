@@ -81,24 +81,28 @@ def read_lists_and_hits(connection: Connection) -> ScreeningState:
     def fetch_rows(query: Select[Any]) -> _Rows:
         return [row._asdict() for row in connection.execute(query)]
 
+    def fetch_table(table: Table) -> _Rows:
+        if not inspect(connection).has_table(table.name):
+            return ()
+        names = {column["name"] for column in inspect(connection).get_columns(table.name)}
+        return fetch_rows(select(*(column for column in table.c if column.name in names)))
+
     alert_columns = (column for column in ALERTS.c if column.name not in ("number", "case_number"))
     alerts_query = (
         select(*alert_columns)
         .filter_by(source=AlertSource.SANCTIONS.value)
         .order_by(ALERTS.c.number)
     )
-    stored_columns = {column["name"] for column in inspect(connection).get_columns(HITS.name)}
-    hits_query = select(*(column for column in HITS.c if column.name in stored_columns))
     has_settings = inspect(connection).has_table(SETTINGS.name)
     banks_query = select(SETTINGS.c.bank).filter_by(dual_clearing=True)
     return ScreeningState(
         tuple(lists),
-        fetch_rows(hits_query),
+        fetch_table(HITS),
         fetch_rows(select(BLOCKED)),
         fetch_rows(alerts_query),
         connection.scalars(banks_query).all() if has_settings else (),
-        fetch_rows(select(STOPPED)) if inspect(connection).has_table(STOPPED.name) else (),
-        fetch_rows(select(LOG)) if inspect(connection).has_table(LOG.name) else (),
+        fetch_table(STOPPED),
+        fetch_table(LOG),
     )
 
 

@@ -16,6 +16,7 @@ from tallystick.services.books.compliance.cases.payment_enforcement import (
     Enforcement,
     read_enforcement,
 )
+from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
 from tallystick.services.books.compliance.screening.lists import read_current_digest
 from tallystick.services.books.compliance.screening.requests import (
     delete_requests,
@@ -49,6 +50,7 @@ class _Step(NamedTuple):
     """True to block the amount, and False to lift the block."""
     rechecks: bool = False
     refusal: str | None = None
+    is_manual: bool = False
 
 
 class AmountBlocking:
@@ -121,6 +123,7 @@ class AmountBlocking:
                 connection,
                 payment,
                 state=step.state or payment.state,
+                is_manual=step.is_manual or payment.is_manual,
                 due_ms=now_ms + delay_ms if draft or step.rechecks else None,
                 refusal=payment.refusal if step.refusal is None else step.refusal,
                 sent_until_ms=(draft.valid_until_ms if draft.add else 0)
@@ -205,7 +208,9 @@ def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
         return _Step()
     if enforcement.has_message and not _is_screened(snapshot.connection, enforcement.payment):
         return _Step(rechecks=True)
-    return _plan_lift(snapshot, enforcement, _Step("released", refusal=""))
+    is_unapplied = derive_hit_id(NO_MESSAGE, enforcement.payment.digest) in enforcement.hits
+    is_manual = is_unapplied and not enforcement.has_message
+    return _plan_lift(snapshot, enforcement, _Step("released", refusal="", is_manual=is_manual))
 
 
 def _plan_return(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:

@@ -77,6 +77,8 @@ class ScreenedMessages:
     """Those that are not clear, unless the store has nothing new to record about them."""
     returned: list[InboundMessage] = field(default_factory=list)
     """The withheld ones whose payments officers have returned."""
+    superseded: list[InboundMessage] = field(default_factory=list)
+    """The withheld ones that came after officers had released their payments to credit by hand."""
     blocked: list[Credit] = field(default_factory=list)
     """The credits that the ledger shows as blocked or seized, for a hit that has been lost."""
     missing_requests: list[ScreeningRequest] = field(default_factory=list)
@@ -154,8 +156,14 @@ class DeliveryGate:
                 screened.exempt.append(message)
             else:
                 withheld.append(message)
-        ids = (message.payment.payment for message in withheld)
+        ids = (message.payment.payment for message in messages)
         stopped = find_stopped_payments(connection, self._bank, ids)
+        for message in screened.clear + screened.exempt:
+            payment = stopped.get((message.payment.payer, message.payment.payment))
+            if payment is not None and payment.is_manual:
+                (screened.clear if message in screened.clear else screened.exempt).remove(message)
+                screened.superseded.append(message)
+                screened.withheld.append(message)
         for message in withheld:
             payment = stopped.get((message.payment.payer, message.payment.payment))
             if payment is not None and payment.state == "returned":
@@ -197,8 +205,8 @@ class DeliveryGate:
             (screened.clear if message in screened.clear else screened.exempt).remove(message)
 
     def withhold(self, connection: Connection, screened: ScreenedMessages) -> None:
-        """Keep the withheld messages and their requests beyond their deadlines. A returned one is
-        final.
+        """Keep the withheld messages and their requests beyond their deadlines. A returned or
+        superseded one is final.
         """
         for credit in screened.blocked:
             reason = "The ledger shows this amount as blocked or seized, but its hit is missing."
@@ -208,8 +216,11 @@ class DeliveryGate:
         add_requests(connection, self._vault, screened.missing_requests)
         interbank_store.mark_withheld(connection, list(states))
         interbank_store.mark_returned(connection, [item.row.key for item in screened.returned])
+        interbank_store.mark_superseded(connection, [item.row.key for item in screened.superseded])
         keep_requests(connection, [message for message in messages if message.row.key in states])
-        delete_requests(connection, [message.request_key for message in screened.returned])
+        delete_requests(
+            connection, [item.request_key for item in screened.returned + screened.superseded]
+        )
         # Another instance has delivered these in the meantime.
         delete_requests(
             connection, [item.request_key for item in messages if item.row.key not in states]

@@ -333,6 +333,11 @@ def mark_unreadable(connection: Connection, keys: Sequence[Key]) -> None:
     _update_rows(connection, keys, state=int(State.WITHHELD), until_ms=None)
 
 
+def mark_superseded(connection: Connection, keys: Sequence[Key]) -> None:
+    """Record that these messages need no delivery, because their payments are credited by hand."""
+    _update_rows(connection, keys, state=int(State.ENDED), until_ms=None)
+
+
 def mark_returned(connection: Connection, keys: Sequence[Key]) -> None:
     """Record that these withheld messages will never be delivered."""
     _update_rows(connection, keys, until_ms=None)

@@ -116,10 +116,12 @@ def build_payment_views(snapshot: ReadSnapshot, key: CaseKey) -> tuple[StoppedPa
 def _describe_status(enforcement: Enforcement) -> str:
     state = enforcement.payment.state
     is_unapplied = derive_hit_id(NO_MESSAGE, enforcement.payment.digest) in enforcement.hits
+    if enforcement.payment.is_manual and state == "released":
+        return "Released without a message. Credit it by hand, unless your payment hub has it."
+    if enforcement.payment.is_manual and state == "held":
+        return "Its late message has a hit. You may already have credited it by hand."
     if state == "held" and is_unapplied:
-        return (
-            "Your reports show it as unapplied. Without a message, credit it by hand once released."
-        )
+        return "Your reports show it as unapplied. Credit no customer before it is released."
     if state == "held" and not enforcement.has_message:
         return (
             "The payment came without a message, so only its accounts were screened, and your "

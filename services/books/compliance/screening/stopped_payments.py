@@ -43,6 +43,7 @@ class StoppedPayment(NamedTuple):
     is_waived: bool = False
     approved_action: str | None = None
     first_approver: str | None = None
+    is_manual: bool | None = None
 
     @property
     def is_incoming(self) -> bool:

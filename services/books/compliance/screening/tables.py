@@ -96,6 +96,7 @@ STOPPED: Final = Table(
     Column("is_waived", Boolean, nullable=False),
     Column("approved_action", String(16)),
     Column("first_approver", String(160)),
+    Column("is_manual", Boolean),
 )
 """One row for each signed payment in `BLOCKED`, with the progress of its enforcement.
 
@@ -106,6 +107,7 @@ STOPPED: Final = Table(
 - `refusal`: the reason code with which the last step was refused, or empty.
 - `is_waived`: officers have recorded why the case can close without the outstanding step.
 - `approved_action`, `first_approver`: what the first of two officers approved, and their pseudonym.
+- `is_manual`: it was released without a message, to be credited by hand, so none is delivered.
 """
 Index("screening_stopped_due", STOPPED.c.due_ms)
 Index("screening_stopped_payment", STOPPED.c.payment)

@@ -144,6 +144,34 @@ def test_officers_can_return_a_credit_without_a_message(gateway):
     assert gateway.read_payment(name)["state"] == "returned"
 
 
+def pay_ahead_of_message(gateway, payment):
+    gateway.run(gateway.database.write(interbank_store.delete_rows, [payment.message.key.raw]))
+    key = inbound_message_key(gateway.birch.account, payment.id)
+    gateway.run(gateway.database.write(delete_requests, [key]))
+    gateway.scenario.seal("received", payment.raw)
+
+
+@pytest.mark.parametrize("is_listed", [False, True])
+def test_message_is_not_delivered_after_a_release_for_crediting_by_hand(gateway, is_listed):
+    debtor = "Zandor Quellish" if is_listed else "Henrike Aldous"
+    if is_listed:
+        gateway.bank.import_name(debtor)
+    pay_ahead_of_message(gateway, payment := gateway.announce(debtor))
+    pass_grace_period(gateway)
+    gateway.bank.decide(name := f"Payment {payment.uetr}", "clear_hit")
+    gateway.work()
+    assert "Credit it by hand" in gateway.read_payment(name)["status"]
+    gateway.store_message(payment.message)
+    gateway.work()
+    if is_listed:
+        gateway.bank.decide(debtor, "clear_hit")
+        gateway.work()
+    assert not gateway.is_delivered(payment)
+    assert not gateway.run(
+        gateway.database.read(interbank_store.lock_states, [payment.message.key])
+    )
+
+
 def test_late_message_releases_its_credit_only_if_it_is_clear(gateway):
     gateway.bank.import_name("Korvath Dulsimer")
     clean, listed = payments = (
@@ -151,10 +179,7 @@ def test_late_message_releases_its_credit_only_if_it_is_clear(gateway):
         gateway.announce("Korvath Dulsimer"),
     )
     for payment in payments:
-        gateway.run(gateway.database.write(interbank_store.delete_rows, [payment.message.key.raw]))
-        key = inbound_message_key(gateway.birch.account, payment.id)
-        gateway.run(gateway.database.write(delete_requests, [key]))
-        gateway.scenario.seal("received", payment.raw)
+        pay_ahead_of_message(gateway, payment)
     pass_grace_period(gateway)
     assert gateway.read_blocked_minor(clean.raw) == AMOUNT_MINOR
     for payment in payments:

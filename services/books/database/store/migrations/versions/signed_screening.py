@@ -1,4 +1,4 @@
-"""Add the log of signed screening decisions, and the proposals for it."""
+"""Add the log of signed screening decisions, the proposals for it, and manual credits."""
 
 import sqlalchemy as sa
 from alembic import op
@@ -23,3 +23,4 @@ def upgrade() -> None:
         sa.Column("subject", sa.String(80), primary_key=True),
         sa.Column("content", sa.LargeBinary, nullable=False),
     )
+    op.add_column("screening_stopped", sa.Column("is_manual", sa.Boolean))
