@@ -6,8 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from tallystick import LocalSigner
+from tallystick.cli.bank.signing_setup import update_log
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.books.compliance.screening.hits import update_settings
+from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
+from tallystick.services.books.compliance.screening.hits import clear_hit, update_settings
+from tallystick.services.books.compliance.screening.policy import Settings
 from tallystick.services.books.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
@@ -238,3 +242,27 @@ def test_exempt_bank_needs_no_message_and_other_credits_get_only_a_case(tmp_path
             0,
             True,
         )
+
+
+def test_gateway_clears_its_hit_without_signatures_only_with_a_message(tmp_path):
+    with open_receiving_bank(tmp_path) as gateway:
+        write, screener = gateway.database.write_durably, gateway.bank.screening.screener
+        keys = {name: LocalSigner.generate().key for name in ("olga", "omar")}
+        pin = gateway.run(
+            write(update_log, gateway.vault, ALDER, Settings(four_eyes=True), keys, "")
+        )
+        screener.signatures._pins = {str(ALDER): pin}
+        gateway.run(screener.reload_lists())
+        pay_ahead_of_message(gateway, late := gateway.announce("Henrike Aldous"))
+        forged = pay_without_message(gateway)
+        pass_grace_period(gateway)
+        assert gateway.read_blocked_minor(late.raw) == AMOUNT_MINOR
+        hit_id = derive_hit_id(NO_MESSAGE, gateway.scenario.digest(forged.raw))
+        gateway.run(write(clear_hit, ALDER, hit_id.hex(), 1))
+        gateway.store_message(late.message)
+        gateway.run(gateway.search.recover())
+        assert screener.signatures._enforcing_banks == {ALDER}
+        gateway.run(screener.signatures.undo_unsigned_decisions(gateway.database))
+        gateway.work(4)
+        assert (gateway.is_delivered(late), gateway.read_blocked_minor(late.raw)) == (True, 0)
+        assert gateway.read_blocked_minor(forged.raw) == AMOUNT_MINOR
