@@ -1,6 +1,7 @@
 """The gateway pays from the bank's account, but not for a customer who is restricted."""
 
 import asyncio
+import re
 import uuid
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -116,6 +117,28 @@ async def test_freeze_ends_a_queued_payment_and_delays_a_return(net, customer):
         await hub.gateway.freezes._stop_payments()
         assert await hub.process_messages() == ["RJCT DS02"]
         assert await hub.answers(build_message(uetr, "pacs.004.001.09")) == ["PDNG"]
+        assert await bank.lift(customer, customer=True)
+        assert await hub.process_messages() == ["ACSC"]
+
+
+async def test_return_that_a_freeze_has_cancelled_can_be_sent_again(net, customer):
+    uetr = str(uuid.uuid4())
+    await asyncio.to_thread(net.fund, net.account("bank-b"), "2000.00", "EUR")
+    async with net.wallet("bank-b") as other:
+        assert await other.pay(customer, "2000.00", "EUR", id=derive_payment_id("pacs.008", uetr))
+    later = build_message(uetr, "pacs.004.001.09", "2000.00")
+    first = re.sub("(?<=<IntrBkSttlmDt>)[^<]+", "2020-01-02", later)
+    async with net.wallet("bank-a") as bank, run_on_shared_books(net) as (hub, _):
+        await catch_up(hub)
+        assert await hub.answers(first) == ["PDNG"]
+        assert "is queued" in hub.responses[0]
+        assert await bank.restrict(customer, RestrictionFlag.NO_DEBITS, customer=True)
+        await catch_up(hub)
+        await hub.gateway.freezes._stop_payments()
+        assert await hub.process_messages() == ["RJCT TM01"]
+        await asyncio.to_thread(net.fund, net.account("bank-a"), "2000.00", "EUR")
+        assert await hub.answers(later) == ["PDNG"]
+        await replace(hub.gateway.freezes)._stop_payments()
         assert await bank.lift(customer, customer=True)
         assert await hub.process_messages() == ["ACSC"]
 

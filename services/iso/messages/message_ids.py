@@ -26,7 +26,7 @@ from tallystick.network.iso20022.values import (
     StatusRequest,
 )
 from tallystick.network.iso20022.versions import BASE_VERSIONS
-from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
+from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids, parse_uetr_id
 from tallystick.network.wire.digest import Tag
 from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
 
@@ -59,6 +59,11 @@ def is_payment_message(message: Message) -> bool:
     are.
     """
     return message.name in PAYMENT_CONTENT_TYPES and bool(message.canonical)
+
+
+def is_return_id(id_: bytes) -> bool:
+    """Return whether a ledger id is that of a pacs.004."""
+    return (parsed := parse_uetr_id(id_)) is not None and parsed.message_type == "pacs.004"
 
 
 def derive_message_key(message: Message) -> bytes:

@@ -104,6 +104,11 @@ DATE_WITHDRAWN: Final = Verdict(
     AFTER_CUTOFF,
     "The value date is no longer a business day. Send the payment again with a later value date.",
 )
+RETURN_WITHDRAWN: Final = Verdict(
+    REJECTED,
+    AFTER_CUTOFF,
+    "The return cannot settle on its value date. Send it again with a later value date.",
+)
 
 _MISSED_DATE_ID: Final = Tag(b"tallystick/iso/missed-date")
 _MISSED_DATE: Final = b"missed-date:"

@@ -17,8 +17,10 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.iso.messages.message_ids import is_return_id
 from tallystick.services.iso.messages.payment_status import (
     PENDING,
+    RETURN_WITHDRAWN,
     Verdict,
     ledger_rejection_status,
 )
@@ -54,7 +56,14 @@ class CustomerRestrictions:
         verdicts = {person: declined for person in causes if len(person) == ID_BYTES}
         accounts = set(map(AccountId, causes - verdicts.keys()))
         verdicts.update((await self.find_restricted_payers(accounts)).items())
-        return {id_: verdicts[cause] for id_ in frozen for cause in frozen[id_] & verdicts.keys()}
+        # A return cannot take a new UETR, so its rejection must allow another attempt.
+        return {
+            id_: RETURN_WITHDRAWN
+            if is_return_id(id_) and verdicts[cause].is_final
+            else verdicts[cause]
+            for id_ in frozen
+            for cause in frozen[id_] & verdicts.keys()
+        }
 
     async def find_restricted_payers(
         self, accounts: Collection[AccountId]

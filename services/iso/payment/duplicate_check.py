@@ -26,11 +26,14 @@ from tallystick.network.wire.transactions import Instruction, Seize
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.iso.messages.message_ids import is_return_id
 from tallystick.services.iso.messages.payment_status import (
     DATE_WITHDRAWN,
     PENDING,
     QUEUED,
+    RECALLED,
     REJECTED,
+    RETURN_WITHDRAWN,
     SETTLED,
     Verdict,
     bank_decline_status,
@@ -134,11 +137,13 @@ class DuplicateCheck:
         every account from which the gateway has paid.
         """
         transactions = await self._look_up_ids(ids, account)
-        # A marker says if a payment left the queue because its date was withdrawn (`value_dates`).
+        # A marker says if a payment left the queue because its date was withdrawn (`value_dates`),
+        # or if a freeze ended a queued or held return (`freeze_watch`).
         payment_ids_by_marker = {
             missed_date_id(payment_id): payment_id
-            for payment_id in transactions
-            if transactions[payment_id].has_left_queue
+            for payment_id, use in transactions.items()
+            if use.has_left_queue
+            or (use.verdict.reason == RECALLED.reason and not use.note and is_return_id(payment_id))
         }
         markers = await self._look_up_ids(list(payment_ids_by_marker), account)
         for marker_id, marker in markers.items():
@@ -146,7 +151,8 @@ class DuplicateCheck:
             if marker.is_unknown:
                 transactions[payment_id] = marker
             elif decode_missed_date(marker.note) is not None:
-                transactions[payment_id] = replace(transactions[payment_id], verdict=DATE_WITHDRAWN)
+                verdict = RETURN_WITHDRAWN if is_return_id(payment_id) else DATE_WITHDRAWN
+                transactions[payment_id] = replace(transactions[payment_id], verdict=verdict)
         if account is None:
             unused_ids = [id_ for id_ in ids if id_ not in transactions and parse_uetr_id(id_)]
             transactions |= await self._look_up_in_other_accounts(unused_ids)

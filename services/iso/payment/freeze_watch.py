@@ -12,6 +12,8 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.compliance.cases import customer_freezes
 from tallystick.services.db.changes import Topic
+from tallystick.services.iso.messages.execution_dates import value_date
+from tallystick.services.iso.messages.message_ids import is_return_id
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.duplicate_check import CONCURRENT_LOOKUPS_MAX
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
@@ -63,9 +65,17 @@ class FreezeWatch:
             return
         used = await self.refusals.reject_unused_ids(refusals)
         ids = [id_ for id_, earlier in used.items() if earlier.verdict.is_waiting]
+        rows = await books.database.read(message_store.find_messages, list(refusals))
+        # A return can be sent again only if its date is recorded before it is cancelled.
+        returns = [rows[id_] for id_ in ids if id_ in rows and is_return_id(id_)]
+        pairs = await asyncio.to_thread(
+            message_store.decrypt_intact_rows, restrictions.vault, returns
+        )
+        dates = {row.key: value_date(message) for row, message in pairs if message}
+        recorded = await self.refusals.record_missed_dates(dates)
+        ids = [id_ for id_ in ids if id_ in recorded or id_ not in dates]
         for start in range(0, len(ids), CONCURRENT_LOOKUPS_MAX):
             batch = ids[start : start + CONCURRENT_LOOKUPS_MAX]
             await asyncio.gather(*map(self.refusals.cancel, batch))
-        rows = await books.database.read(message_store.find_messages, list(refusals))
         numbers = [row.number for row in rows.values() if row.state is not State.CHECKED]
         await books.database.write(message_store.reschedule, numbers, self.now_ms())
