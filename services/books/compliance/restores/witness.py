@@ -130,6 +130,7 @@ class RestoreWitness:
         identity, stored = f"{table_id} {timeline}", connection.scalar(select(IDENTITY))
         if stored == identity:
             return False
+        reopening.lock_decisions(connection)  # in the order of `reopen_decisions`, or they deadlock
         connection.execute(delete(IDENTITY))
         connection.execute(insert(IDENTITY).values([identity]).on_conflict_do_nothing())
         return stored is not None and (self._seen is None or stored.split()[0] != table_id)

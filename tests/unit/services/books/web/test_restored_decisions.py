@@ -1,5 +1,6 @@
 """Decisions that a database may have lost stop counting, however it went back in time."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
@@ -9,7 +10,7 @@ from tallystick.cli.compliance.checks import _BankChecks
 from tallystick.network.iso20022.values import Original, PaymentIds
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.restores.reopening import reopen_decisions
+from tallystick.services.books.compliance.restores.reopening import lock_decisions, reopen_decisions
 from tallystick.services.books.compliance.restores.tables import IDENTITY
 from tallystick.services.books.compliance.restores.witness import RestoreWitness
 from tallystick.services.books.compliance.screening.hits import (
@@ -220,3 +221,31 @@ def test_postgresql_is_checked_before_a_new_connection_is_used(tmp_path, server)
         start_witness(gateway, "new machine")
         assert not reconnect(), "a promotion that no service has witnessed"
         gateway.run(service.close())
+
+
+def test_promotion_is_recorded_without_deadlocking_another_services_reopening(tmp_path, server):
+    waiters = text("SELECT count(*) FROM pg_locks WHERE NOT granted")
+    has_locked = asyncio.Event()
+
+    def reopen(connection):
+        lock_decisions(connection)
+        has_locked.set()
+        while not connection.scalar(waiters):
+            connection.execute(text("SELECT pg_sleep(0.01)"))
+        reopen_decisions(connection, gateway.vault, 1)
+
+    async def check():
+        await has_locked.wait()
+        await gateway.database.write(witness.check)
+
+    async def race():
+        async with asyncio.timeout(60):
+            await asyncio.gather(gateway.database.write(reopen), check())
+
+    with open_receiving_bank(tmp_path, server.create_database()) as gateway:
+        gateway.bank.import_name(NAME)
+        gateway.database.check_continuity = None
+        gateway.run(gateway.database.write(lambda db: db.execute(insert(IDENTITY).values(["1 1"]))))
+        witness = RestoreWitness(gateway.database, gateway.vault, tmp_path / "witness", True)
+        gateway.run(race())
+        assert not has_current_lists(gateway)
