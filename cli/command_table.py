@@ -255,6 +255,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
                 "know": Entry("iso.gateway:trust_gateway", is_hidden=True),
                 "prove": Entry("iso.gateway:prove_message"),
                 "trace": Entry("iso.gateway:trace_payment"),
+                "sample": Entry("iso.sample:print_sample"),
                 "send": Entry("iso.gateway:send_messages"),
                 "fetch": Entry("iso.gateway:fetch_messages"),
                 "install": Entry("systemd.commands:install_hub"),

@@ -70,18 +70,23 @@ def send_messages(
     not accepted, 3 if it is still pending. To check a pending message, submit the file again.
     """
     BOOKS.require()
+    from tallystick.hub import MessageRefused, StatusUnknown
     from tallystick.services.iso.config import load_config
-    from tallystick.services.iso.http_client import ResponseLost, submit_file
+    from tallystick.services.iso.http_client import submit_file
 
     try:
         response = submit_file(load_config(config), file)
-        print_text(response.text)
-    except (ResponseLost, CommandError) as error:  # exit code 1 would mean that nothing was paid
-        typer.echo(f"error: {error}", err=True)
+        print_text(response)
+    except MessageRefused as error:
+        print_text(error.response.xml)
+        raise typer.Exit(EXIT_REJECTED) from None
+    except (StatusUnknown, CommandError) as error:  # exit code 1 would mean that nothing was paid
+        advice = "it is safe to resend the file, which is paid at most once"
+        typer.echo(f"error: {error}; {advice}", err=True)
         raise typer.Exit(EXIT_PENDING) from None
-    if not response.taken or "RJCT" in response.statuses:
+    if "<TxSts>RJCT<" in response:
         raise typer.Exit(EXIT_REJECTED)
-    if "PDNG" in response.statuses:
+    if "<TxSts>PDNG<" in response:
         raise typer.Exit(EXIT_PENDING)
 
 

@@ -22,6 +22,7 @@ MODULES: Final = (
     "tallystick.outcomes",
     "tallystick.errors",
     "tallystick",
+    "tallystick.hub",
     "tallystick.testing",
     "tallystick.web3",
 )
@@ -42,7 +43,7 @@ This page lists every public name of the Python SDK. For worked examples, see
 Applications may rely on the following:
 
 - The names on this page, imported from `tallystick`, `tallystick.errors`, `tallystick.outcomes`,
-  `tallystick.testing` or `tallystick.web3`.
+  `tallystick.hub`, `tallystick.testing` or `tallystick.web3`.
 - The attributes of the [returned types](#returned-types). The SDK creates these objects for you.
   The modules that define the returned types are internal.
 - Four submodules that the manual's examples import: `tallystick.network.wire.genesis`,

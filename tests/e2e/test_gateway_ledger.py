@@ -17,6 +17,7 @@ from structlog.testing import capture_logs
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.common.errors import OperationalError
+from tallystick.hub import HubClient
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
@@ -25,7 +26,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config
-from tallystick.services.iso.http_client import OutboxClient, download_outbox
+from tallystick.services.iso.http_client import download_outbox
 from tallystick.services.iso.messages.payment_status import RECALLED
 from tallystick.services.iso.payment import books_progress
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
@@ -647,12 +648,13 @@ async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, ser
         clients = [
             HttpsClient("127.0.0.1", port, context, 120, token.read_text()) for port in ports
         ]
+        hub_client = HubClient(f"https://127.0.0.1:{ports[1]}", token, hub.certificate, 120)
         try:
             responses = await asyncio.gather(*(pay(client, uetrs[0]) for client in clients))
             assert responses[0] == responses[1]
             assert b"ACSC" in responses[0][1]
-            (message,) = await asyncio.to_thread(OutboxClient(clients[1]).fetch, 30)
-            assert message.document.encode() == responses[0][1]
+            (message,) = await asyncio.to_thread(hub_client.fetch, 30)
+            assert message.xml.encode() == responses[0][1]
             bank_client = replace(clients[0], token=hub.network.token("bank-a"))
             assert (await call(bank_client, "GET", "/v1/iso20022/outbox"))[0] == 403
             assert (await call(clients[0], "GET", "/v1/iso20022/outbox?limit=0"))[0] == 400
@@ -672,7 +674,7 @@ async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, ser
             files = await asyncio.to_thread(download_outbox, config, token, tmp_path / "hub", 0)
             assert files[0] == tmp_path / "hub" / f"{message.id}.xml"
             assert all(uetr in file.read_text() for uetr, file in zip(uetrs, files, strict=True))
-            assert await asyncio.to_thread(OutboxClient(clients[1]).fetch) == []
+            assert await asyncio.to_thread(hub_client.fetch) == []
         finally:
             for task in tasks:
                 task.cancel()

@@ -143,9 +143,8 @@ def test_iso_send_fails_only_if_file_was_not_accepted(
     )
     monkeypatch.setattr(gateway_config, "load_config", lambda _: settings)
     monkeypatch.setattr(http_client, "load_books", lambda _: SimpleNamespace(tls_certificate=None))
-    monkeypatch.setattr(http_client, "pinned_tls_context", lambda _: None)
-    monkeypatch.setattr(http_client, "read_secret_text", lambda _: "token")
-    monkeypatch.setattr(http_client.HttpsClient, "request", request)
+    monkeypatch.setattr("tallystick.hub.client.read_secret_text", lambda _: "token")
+    monkeypatch.setattr("tallystick.hub.client.HttpsClient.request", request)
     result = CliRunner().invoke(app, ["iso", "send", str(file), "--config", "iso.toml"])
     assert result.exit_code == exit_code
     assert "the gateway" in result.stderr

@@ -59,7 +59,7 @@ async def check_gateway(source, token):
     async with open_gateway(config, source) as gateway:
         listen = HostPort.parse(config.listen)
         await gateway.server.start(listen.host, listen.port)
-        client = _connect(config, token, 60)
+        client = _connect(config, token)._https
         assert (await asyncio.to_thread(client.request, "GET", "/healthz"))[0] == 200
         await gateway.server.stop()
 
