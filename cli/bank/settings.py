@@ -181,6 +181,10 @@ class BankSettings:
     """
     readers: tuple[str, ...] = ()
     """The names of the staff who get a read-only token. They need no key."""
+    payment_id: Literal["", "any", "uetr", "txid"] = ""
+    """Whether your payment hub gives every pacs.008 and pacs.009 a UETR (`uetr`), or none (`txid`).
+    The default, `any`, accepts both and is slower. New files set `uetr`.
+    """
 
     @property
     def account_signers(self) -> dict[str, str]:

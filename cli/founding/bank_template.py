@@ -36,6 +36,9 @@ four_eyes = true
 # payers = ["Tara Novak"]             # exceptions, who pay alone within the gateway's limits
 # readers = ["Rui Costa"]             # staff who only read
 
+# Your payment hub's interbank payments all have a UETR. If none has, as in SEPA, set "txid".
+payment_id = "uetr"                   # "any" accepts both, and is slower
+
 # The defaults are SQLite and key files.
 # database = "postgresql://tallystick@db.example/books"
 # hsm = "pkcs11:token=bank?module-path=/usr/lib/softhsm/libsofthsm2.so&pin-source=file:hsm.pin"

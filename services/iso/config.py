@@ -146,6 +146,10 @@ class IsoConfig:
     """
     banks_without_messages: tuple[str, ...] = ()
     """The names of the banks whose credits need no message. Their debtors are not screened."""
+    payment_id: Literal["any", "uetr", "txid"] = "any"
+    """Whether every pacs.008 and pacs.009 has a UETR (`uetr`), or none has (`txid`). The other form
+    is refused. With `any`, each payment with a `TxId` costs one more transaction and block.
+    """
 
     @property
     def limits(self) -> LimitTable:

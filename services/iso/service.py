@@ -66,6 +66,7 @@ from tallystick.services.iso.payment.approval_requests import PaymentApprovals
 from tallystick.services.iso.payment.books_progress import wait_for_ledger_height
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
+from tallystick.services.iso.payment.declared_forms import DeclaredForms
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.former_accounts import FormerAccounts
@@ -300,9 +301,11 @@ def _build_intake(
     should_accept_early = inquiries.finder.processor.should_accept_early
     account = inquiries.ledger.wallet.account if _is_shared(database) else None
     reserve_ms = CLAIM_MS if account else 0
-    return Intake(
+    intake = Intake(
         database, vault, unix_ms, zone, find_reused_msg_id, should_accept_early, reserve_ms, account
     )
+    intake.file_checks.append(inquiries.ledger.transactions.find_undeclared)
+    return intake
 
 
 def _build_responding_bank(config: IsoConfig) -> RespondingBank:
@@ -361,6 +364,7 @@ def _build_ledger_components(
         wallet.account, books.database, duplicate_check, refusals, rules
     )
     duplicate_check.load_former_accounts = former_accounts.synchronize
+    forms = DeclaredForms(config.payment_id, duplicate_check, refusals, valid_for_ms)
     return Ledger(
         wallet,
         duplicate_check,
@@ -380,7 +384,7 @@ def _build_ledger_components(
         CustomerRestrictions(wallet, books, vault, reporter.bank),
         customers,
         approvals,
-        TransactionClaims(wallet, duplicate_check, refusals, books.database, vault),
+        TransactionClaims(wallet, duplicate_check, refusals, books.database, vault, forms),
     )
 
 

@@ -480,7 +480,7 @@ async def test_both_forms_at_two_gateways_at_once_are_paid_once(
 async def test_payment_of_earlier_release_is_not_paid_again_without_uetr(
     net, new_gateway_dir, txid, uetr, monkeypatch
 ):
-    async def claim_nothing(self, payments):
+    async def claim_nothing(self, *_):
         return {}
 
     before, gateway_dir = await fetch_payee_balance(net), new_gateway_dir()

@@ -21,6 +21,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022 import messages
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.transport.https_client import pinned_tls_context
+from tallystick.network.wire.digest import Tag
 from tallystick.node.api import ledger_reads
 from tallystick.node.api.schemas import IdsResponse
 from tallystick.server.http.credential_store import CredentialStore
@@ -34,7 +35,7 @@ from tallystick.services.books.compliance.screening.requests import (
 from tallystick.services.iso import api, worker
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
-from tallystick.services.iso.payment import duplicate_check
+from tallystick.services.iso.payment import declared_forms, duplicate_check
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data import vault
@@ -182,6 +183,16 @@ async def test_claim_adds_two_requests_and_a_lost_claim_has_no_effect(payer, tmp
         work = await measure_batch(hub, post, tmp_path, [copy])
         assert "store_signed" not in work.describe()
         assert "/v1/transactions" not in work.describe()
+
+
+async def test_declared_form_adds_no_request(payer, tmp_path, monkeypatch):
+    # The other tests on this network must not see the setting.
+    monkeypatch.setattr(declared_forms, "_MARKER_ID", Tag(b"tallystick/test/payment-id"))
+    async with serve_payer(payer, tmp_path, payment_id="uetr") as (hub, post):
+        await post(*build_payments(1, has_transaction_ids=True))
+        work = await measure_batch(hub, post, tmp_path, build_payments(3, has_transaction_ids=True))
+        assert work.counts["node requests"] == PER_BATCH["node requests"], work.describe()
+        assert work.counts["reads"] == PER_BATCH["reads"] + 1
 
 
 async def test_lookups_after_pruning_take_one_request_unless_the_books_are_behind(

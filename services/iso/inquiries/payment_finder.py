@@ -39,6 +39,7 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.transaction_claims import (
+    ORIGINAL_LOST,
     REUSED_TRANSACTION_ID,
     Claim,
     build_claim,
@@ -55,6 +56,9 @@ _NOT_ON_LEDGER: Final = Verdict(PENDING, None, "The payment has not reached the 
 _OUTCOME_UNKNOWN: Final = Verdict(PENDING, None, "The outcome of the payment is not known yet.")
 _MESSAGE_LOST: Final = Verdict(
     PENDING, None, "Resend the payment's message to get its status. It is paid at most once."
+)
+_UETR_NEEDED: Final = Verdict(
+    PENDING, None, "This TxId has not been received without a UETR. Give the payment's UETR."
 )
 _DATE_NOT_RECEIVED: Final = Verdict(
     PENDING,
@@ -114,6 +118,11 @@ class PaymentFinder:
             claim = (await claims.claim([(payment.row, message)])).get(payment.row.number)
         elif derived_uetr and not (payment and payment.verdict.is_final):
             claim = await claims.find_claim(derived_uetr)
+            if claim is None and payment is None:  # a payment in a declared form has no claim
+                if uetr != derived_uetr and {"txid", ""}.intersection(claims.forms.history):
+                    return await self._find_by_uetr(original, derived_uetr)
+                if uetr == derived_uetr and {"uetr", ""}.intersection(claims.forms.history):
+                    return FoundPayment(b"", _UETR_NEEDED, None, "RJCR")
         if isinstance(claim, Verdict):
             return FoundPayment(b"", _OUTCOME_UNKNOWN, None, "PDCR")
         if claim is None or claim == own or derived_uetr not in (uetr, claim.uetr):
@@ -123,7 +132,8 @@ class PaymentFinder:
             return FoundPayment(b"", Verdict(PENDING, None, text), None, "RJCR")
         if uetr != claim.uetr:
             if own and own.content_hash != claim.content_hash:
-                return FoundPayment(b"", REUSED_TRANSACTION_ID, None, "RJCR")
+                verdict = REUSED_TRANSACTION_ID if claim.content_hash else ORIGINAL_LOST
+                return FoundPayment(b"", verdict, None, "RJCR")
             return await self._find_by_uetr(original, claim.uetr)
         if payment and own:  # after a restore, a different message may have the payment's key
             used = await self.duplicate_check.find_earlier_transactions([payment.key])

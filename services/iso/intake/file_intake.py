@@ -137,6 +137,8 @@ class Intake:
         """Set while the outbox is full."""
         self.screen_refused: Callable[[Iterable[bytes]], Awaitable[None]] | None = None
         """Receives the content of a refused file or request before its rejection is reported."""
+        self.file_checks: list[Callable[[Sequence[Message]], Awaitable[FileRejection | None]]] = []
+        """The bank's own checks of valid messages."""
         self._database = database
         self._vault = vault
         self._now_ms = now_ms
@@ -362,6 +364,9 @@ class Intake:
         """
         start_ns = time.time_ns()
         await self._validate_messages(batch, now)
+        for check in self.file_checks:
+            if rejection := await check(batch):
+                raise BadFile(rejection)
         # A recall must not overtake a payment whose file another instance is reading.
         await self._duplicates.wait_for_other_files([*chain(*map(_list_referenced_ids, batch))])
         originals = await read_original_subjects(

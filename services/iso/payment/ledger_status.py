@@ -3,7 +3,7 @@
 That transaction may be the payment itself, a marker, or a different payment with the same UETR.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from tallystick.common.errors import OperationalError, fail_invariant
 from tallystick.network.iso20022.messages import Message
@@ -49,10 +49,10 @@ class LedgerStatus:
         self._routing = routing
 
     async def find_earlier_transactions(
-        self, payments: Sequence[PaymentWithRow]
+        self, payments: Sequence[PaymentWithRow], other_ids: Iterable[bytes] = ()
     ) -> dict[bytes, EarlierTransaction]:
         """Look up the ledger transactions that have already used these payments' ids, and return
-        them by each payment's database key.
+        them by each payment's database key. `other_ids` share the lookup.
 
         Earlier releases derived another id from an order without a UETR. That id counts too, unless
         the database has a message under it, which is then a different order.
@@ -69,7 +69,7 @@ class LedgerStatus:
             alias_keys -= (
                 await self._database.read(message_store.find_messages, alias_keys)
             ).keys()
-        keys = {row.key for row, _ in payments}
+        keys = {row.key for row, _ in payments}.union(other_ids)
         earlier = await self._duplicate_check.find_earlier_transactions([*keys, *alias_keys])
         used = {key: earlier[key] for key in keys if key in earlier}
         for key, alias in aliases:

@@ -162,9 +162,8 @@ class PaymentProcessor:
         # Deadlines count from before the lookup, so the ledger still reserves any id used since.
         lookup_ms = self._wallet.now_ms()
         # Only reads overlap with the claims: a message that loses its claim must have no effect.
-        used, stopped, approvals, routes = await asyncio.gather(
-            self.statuses.find_earlier_transactions(payments),
-            self.transaction_claims.find_stopped(never_signed),
+        (used, stopped), approvals, routes = await asyncio.gather(
+            self._check_ids(payments, never_signed),
             self._ledger.approvals.load([row.key for row, _ in payments]),
             self._route_in_advance(never_signed),
         )
@@ -182,6 +181,14 @@ class PaymentProcessor:
                     }
                 )
                 yield await self.screen_rejected(payments, verdicts)
+
+    async def _check_ids(
+        self, payments: Sequence[PaymentWithRow], unsigned: Sequence[PaymentWithRow]
+    ) -> tuple[dict[bytes, EarlierTransaction], StatusesByMessage]:
+        ids = self.transaction_claims.list_ids(unsigned)
+        used = await self.statuses.find_earlier_transactions(payments, ids)
+        lookups = {id_: used.get(id_) for id_ in ids}
+        return used, await self.transaction_claims.find_stopped(unsigned, lookups)
 
     async def _route_in_advance(
         self, payments: Sequence[PaymentWithRow]
