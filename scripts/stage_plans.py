@@ -152,9 +152,8 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, is_long: bool) -> 
 
     e2e = list(E2E_STAGES) if with_e2e else []
     checks = [] if is_long else _list_static_checks(LOW_PRIORITY)
-    # The chaos network takes half a core while it idles, so it costs less if it ends sooner. Its
-    # long cases mostly wait for pruning.
-    alone = [name for name in e2e if name == "production" or (name == "chaos" and not is_long)]
+    # The chaos network takes half a core while it idles, so it costs less if it ends sooner.
+    alone = [name for name in e2e if name in ("production", "chaos")]
     return Plan(
         before_queue=build_stages(alone),
         queue=build_stages(name for name in (*e2e, *UNIT_STAGES) if name not in alone),

@@ -77,7 +77,7 @@ class CheckQueue:
 
 
 def _split_request(request: CheckBodies) -> Iterator[RequestPart]:
-    """Yield a request's parts. The node's own stay whole, so that they use all workers at once."""
+    """Yield a request's parts. The node's own stay whole, so that all workers share them."""
     job, start = _Job(request), 0
     size = sum(map(len, request.bodies))
     if size > SLICE_BYTES and request.source is not None:

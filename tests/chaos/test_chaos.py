@@ -1,4 +1,4 @@
-"""A short run of `./scripts/chaos`, with each of its faults once."""
+"""A short run of `./scripts/chaos`, with each fault once, except for the half-hour `gap`."""
 
 import os
 import random
@@ -9,31 +9,26 @@ import chaos
 from localnet.hub_traffic import run_hubs
 
 SEED = 1
+VALIDITY_S = 86_400
 
 
 @pytest.mark.skipif("TALLYSTICK_SERVICES" not in os.environ, reason="requires Patroni and HAProxy")
+@pytest.mark.timeout(1_800)
 @pytest.mark.parametrize(
-    ("faults", "file_sizes", "validity_s"),
+    ("faults", "file_sizes"),
     [
+        pytest.param(("lossy-failover", "restore"), (20,), id="data-loss"),
         pytest.param(
-            ("lossy-failover", "restore"),
-            (20,),
-            86_400,
-            id="short",
-            marks=pytest.mark.timeout(1_800),
-        ),
-        pytest.param(
-            chaos.FAULTS,
+            [fault for fault in chaos.FAULTS if fault not in chaos.ACCIDENTS],
             (520, 40, 40, 40, 40),
-            chaos.VALIDITY_S,
-            id="every-fault",
-            marks=[pytest.mark.long, pytest.mark.timeout(5_400)],
+            id="outages",
+            marks=pytest.mark.long,
         ),
     ],
 )
-def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_sizes, validity_s):
+def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_sizes):
     is_confidential = os.environ.get("TALLYSTICK_TEST_FORM") == "confidential"
-    with run_hubs(tmp_path, SEED, is_confidential, validity_s) as traffic:
+    with run_hubs(tmp_path, SEED, is_confidential, VALIDITY_S) as traffic:
         primary = traffic.network.cluster.find_primary_server()
         assert (
             '"synchronous_mode_strict": true' in (primary.data / "patroni.dynamic.json").read_text()
@@ -52,5 +47,6 @@ def test_no_fault_doubles_loses_or_declines_a_payment(tmp_path, faults, file_siz
     assert campaign.fault_counts == dict.fromkeys(campaign.faults, 1)
     assert len({(order.debtor.bic, order.message_type) for order in traffic.records.orders}) == 4
     assert traffic.records.recalls
-    assert len({(order.debtor.bic, order.currency) for order in traffic.records.stopped}) == 3
+    stopped_kinds = {(order.debtor.bic, order.currency) for order in traffic.records.stopped}
+    assert len(stopped_kinds) == (3 if "restore" in faults else 2)  # accidents also queue USD
     assert traffic.hubs[traffic.network.bank_b.bic].failure_times_s
