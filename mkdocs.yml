@@ -46,6 +46,7 @@ markdown_extensions:
 nav:
   - Start:
       - README.md
+      - concepts/evaluate.md
       - quickstart.md
       - limitations.md
       - About Tallystick: repository/README.md
