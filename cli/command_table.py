@@ -29,6 +29,11 @@ class Entry:
 
 SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
     "Payers and apps": {
+        "sandbox": Entry(
+            "sandbox.commands:app",
+            "Run a test network with your own bank, its staff, and a simulated second bank.",
+            FRAUD,
+        ),
         "pay": Entry("pay.commands:pay", "Send a payment and verify its receipt."),
         "request": Entry("request.commands:request", "Create a payment request."),
         "request-status": Entry(

@@ -52,6 +52,8 @@ SERVICES = "tests/services"
 """Tests that need brokers, identity providers and other servers, which the first run installs."""
 KUBERNETES_TESTS = "tests/kubernetes"
 """Tests that share one container image."""
+SANDBOX_TESTS = "tests/sandbox"
+"""Tests that share one sandbox: its own, the tutorials and hub certification."""
 APPLICATION_TESTS = ("tests/unit/services", "tests/unit/cli", "tests/unit/wallet")
 """About half of the quick unit tests."""
 _NOT_UNIT_TESTS = (
@@ -62,6 +64,7 @@ _NOT_UNIT_TESTS = (
     CHAOS_TESTS,
     SERVICES,
     KUBERNETES_TESTS,
+    SANDBOX_TESTS,
 )
 _LOAD_TESTS = ("amlsim", "kill", "faults", "members", "failure_injection", "demos", "leader_kills")
 """End-to-end tests that put their network under load, and therefore run one at a time."""
@@ -75,6 +78,7 @@ E2E_STAGES = {
     "operations": (OPERATIONS_TESTS,),
     "services": (SERVICES,),
     "containers": (KUBERNETES_TESTS,),
+    "sandbox": (SANDBOX_TESTS,),
     "load": tuple(f"tests/e2e/test_{name}.py" for name in _LOAD_TESTS),
     "e2e-a-b": ("tests/e2e/test_[ab]*",),
     "e2e-c-h": ("tests/e2e/test_[c-h]*",),

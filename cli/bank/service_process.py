@@ -45,7 +45,7 @@ class ServiceProcess:
                 cwd=folder,
                 env=os.environ | {LOG_FILE_VARIABLE: str(log.absolute())},
                 start_new_session=True,  # Ctrl-C reaches only the parent, which keeps the order
-                preexec_fn=partial(_end_with_parent, os.getpid()),  # noqa: PLW1509  # takes no lock
+                preexec_fn=partial(end_with_parent, os.getpid()),  # noqa: PLW1509  # takes no lock
             )
         self.pid = self._process.pid
 
@@ -104,7 +104,8 @@ class ServiceProcess:
             await asyncio.sleep(0.05)
 
 
-def _end_with_parent(parent_pid: int) -> None:
+def end_with_parent(parent_pid: int) -> None:
+    """Have the kernel send this process SIGTERM when its parent dies."""
     _LIBC.prctl(_PR_SET_PDEATHSIG, int(signal.SIGTERM), 0, 0, 0)
     if os.getppid() != parent_pid:  # the parent died before the call
         os._exit(1)

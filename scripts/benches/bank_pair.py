@@ -15,7 +15,7 @@ from benches import screened_network
 from benches.payment_hubs import GatewayAddress
 from benches.screened_network import BANKS, LIST_FILE, BenchBank
 from localnet.consortium import Consortium
-from localnet.gateway import format_toml, get_root_account, open_root_wallet
+from localnet.gateway import get_root_account, open_root_wallet
 from localnet.network import (
     BOOKS,
     BUSY_S,
@@ -32,6 +32,7 @@ from servers import postgres
 from servers.server_folder import ServerDirectory
 from tallystick.cli.bank.layout import HUB_TOKEN
 from tallystick.cli.controls.reports import STARTER_TEMPLATE
+from tallystick.cli.sandbox.founding import format_toml
 
 
 @dataclass(frozen=True, slots=True)

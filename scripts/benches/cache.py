@@ -34,7 +34,6 @@ from benches.busy_books import (
 from benches.http_load import HttpLoad
 from benches.measurement import alternate
 from benches.runner import BenchParser, Result, build_run_table, run_and_report
-from localnet.gateway import format_toml
 from localnet.network import (
     BOOKS,
     LocalNetwork,
@@ -45,6 +44,7 @@ from localnet.network import (
 )
 from servers.redis_server import start_server
 from servers.server_folder import ServerDirectory, servers_root
+from tallystick.cli.sandbox.founding import format_toml
 from tallystick.wallet.transport.network_file import NetworkFile
 
 SERVERS: Final = {

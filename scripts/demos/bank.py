@@ -13,7 +13,6 @@ from lxml import etree
 from demos.display import DemoConsole
 from demos.iso_day import BICS, DayGenerator, DemoPaymentOrder
 from demos.terminal import ANY_EXIT, Terminal
-from localnet.gateway import format_toml
 from localnet.network import (
     BOOKS,
     BUSY_S,
@@ -24,6 +23,7 @@ from localnet.network import (
     tallystick_command,
     wait_until,
 )
+from tallystick.cli.sandbox.founding import format_toml
 
 BIC_BY_BANK: Final = dict(zip(("bank-a", "bank-b", "bank-c", "bank-d"), BICS, strict=True))
 OFFICER: Final = "--token-file anna.jwt"

@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,8 +26,9 @@ from localnet.network import (
     wait_for_same_state,
     wait_until,
 )
+from tallystick.cli.sandbox import founding
 
-HOST = "127.0.0.1"
+HOST = founding.HOST
 PORTS_PER_PARTY = 6
 """A node takes two, and the books service one. The others are free for further services."""
 PARTIES_MAX = 8
@@ -72,6 +74,15 @@ class Party(LocalNetwork):
     @property
     def bank_ids(self) -> dict[str, int]:
         return self.consortium.bank_ids
+
+    @property
+    def describe_options(self) -> list[str]:
+        keys = self.root_keys.sources
+        return [
+            *founding.build_describe_options(self.name, self.first_port),
+            *(f"--keystore={key}" for key in keys),
+            *[f"--threshold={len(keys)}"] * (len(keys) > 1),
+        ]
 
     def node_folder(self, name: str) -> Path:
         return self.folder / (BOOKS if name == BOOKS else "node")
@@ -154,34 +165,30 @@ class Consortium:
         self.governors = governors[:threshold] if len(governors) > 1 else governors
         founders = [self._add_party(name) for name in (*banks, *confidential_banks)]
         role = "operator" if confidential_banks else "validator"
-        founders[0].run(
-            *("network", "charter", "../exchange"),
+        charter = (
             *(f"--{role}={name}" for name in banks),
             *(f"--bank={name}" for name in confidential_banks),
             *(f"--governor={name}" for name in governors),
             *([f"--threshold={threshold}"] if len(governors) > 1 else []),
             *charter_options,
         )
-        run_concurrently(founders, lambda party: self._describe(party, "../exchange/charter.json"))
-        assembled = json.loads(founders[0].run("network", "assemble", "../exchange", "--json"))
+        founding.found_network(
+            charter,
+            {party.name: party.describe_options for party in founders},
+            self._run_commands,
+            partial(self._run_commands, with_root_keys=True),
+            lambda: [party.start(name) for name, party in self.node_owners.items()],
+        )
         shutil.copy(self.folder / "exchange" / "genesis.json", self.folder)
         genesis = json.loads((self.folder / "genesis.json").read_text())
         self.bank_ids |= {bank["name"]: bank["id"] for bank in genesis["participants"]}
 
-        def launch(party: Party) -> None:
-            # `launch` would detach the node. It is started here so that it stops with the network.
-            command = "network", "launch", "../exchange", "--folder", "."
-            if party.has_node:
-                party.run(*command, "--configure-only")
-                party.start(party.name)
-            party.run(*command, "--no-start", with_root_keys=True)
+    def _run_commands(self, commands: founding.Commands, with_root_keys: bool = False) -> list[str]:
+        def run(name: str) -> str:
+            return self.parties[name].run(*commands[name], with_root_keys=with_root_keys)
 
-        countersign = ("network", "countersign", "../exchange", "--folder", ".")
-        fingerprint = ("--fingerprint", assembled["fingerprint"])
-        run_concurrently(
-            founders, lambda party: party.run(*countersign, *fingerprint, with_root_keys=True)
-        )
-        run_concurrently(founders, launch)
+        with ThreadPoolExecutor(PARTIES_MAX) as pool:
+            return list(pool.map(run, commands))
 
     def admit(self, name: str, *describe_options: str) -> Party:
         """Admit a bank or an operator, and start its node, which follows without voting."""
@@ -299,15 +306,8 @@ class Consortium:
         return self.parties[name]
 
     def _describe(self, party: Party, source: str, *options: str) -> None:
-        port, keys = party.first_port, party.root_keys.sources
-        party.run(
-            *("network", "describe", source, "--as", party.name, "--folder", ".", "--host", HOST),
-            *(f"--peer-port={port}", f"--api-port={port + 1}", f"--books-port={port + 2}"),
-            *(f"--keystore={key}" for key in keys),
-            *[f"--threshold={len(keys)}"] * (len(keys) > 1),
-            *options,
-            with_root_keys=True,
-        )
+        command = "network", "describe", source, *party.describe_options
+        party.run(*command, *options, with_root_keys=True)
 
 
 def run_concurrently(parties: Iterable[Party], step: Callable[[Party], object]) -> None:

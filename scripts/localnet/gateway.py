@@ -1,7 +1,6 @@
 """Runs a bank's ISO 20022 gateway as a process alongside a local network."""
 
 import asyncio
-import json
 import signal
 import tomllib
 from collections.abc import Mapping
@@ -17,6 +16,7 @@ from localnet.network import (
     get_first_port,
     tallystick_command,
 )
+from tallystick.cli.sandbox.founding import format_toml
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.app.processes import open_books
@@ -188,11 +188,6 @@ def hand_in(message_folder: Path, name: str, content: bytes) -> None:
     temporary_path = message_folder / "in" / f".{name}"
     temporary_path.write_bytes(content)
     temporary_path.rename(temporary_path.with_name(name))
-
-
-def format_toml(values: Mapping[str, object]) -> str:
-    """Format simple values as TOML, whose syntax for them is the same as JSON's."""
-    return "".join(f"{name} = {json.dumps(value)}\n" for name, value in values.items())
 
 
 def open_root_wallet(network: LocalNetwork, name: str) -> BlockingWallet:

@@ -23,11 +23,12 @@ from typing import Final
 
 from localnet.consortium import Consortium, Party
 from localnet.network import BOOKS, BUSY_S, ScriptError, find_free_ports, get_first_port
-from localnet.production_bank import ASSETS, ProductionBank
+from localnet.production_bank import ProductionBank
 from localnet.production_instances import RedundantBank
 from localnet.root_key_safe import RootKeySafe
 from servers import patroni, postgres, softhsm
 from servers.server_folder import ServerDirectory, install_packages
+from tallystick.cli.sandbox.founding import ASSETS
 
 CENTRAL_BANK, BANK_A, BANK_B = "central-bank", "bank-a", "bank-b"
 OPERATORS: Final = (CENTRAL_BANK, "east", "south", "west")

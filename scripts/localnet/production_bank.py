@@ -13,28 +13,30 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from localnet.consortium import Party
-from localnet.gateway import BICS, format_toml
+from localnet.gateway import BICS
 from localnet.hub_messages import Customer, generate_customer
 from localnet.network import BOOKS, BUSY_S, ScriptError, http_get, tallystick_command, wait_until
 from localnet.payment_hub import PaymentHub
-from localnet.root_key_safe import RootKeySafe, create_keystore
+from localnet.root_key_safe import RootKeySafe
 from tallystick import BlockingWallet, LocalSigner
 from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
+from tallystick.cli.sandbox import founding
+from tallystick.cli.sandbox.founding import (
+    APPROVERS,
+    OFFICERS,
+    TREASURER,
+    create_keystore,
+    format_toml,
+)
 from tallystick.common.atomic_files import create_private_file
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
-ASSETS: Final = ("EUR", "USD")
 LISTED: Final = "Drovenhal Shipping"
 """An invented name that both banks list."""
 LISTED_BY_BANK: Final = {"bank-a": "Korvexin Minerals", "bank-b": "Tazmerov Aviation"}
 """For each bank, a name that only it lists."""
 LISTED_PERSON: Final = "Ignatz Velmarkt"
 """A further name that both banks list. Its hit is confirmed, which the others' are not."""
-APPROVERS: Final = ("Anna Meier", "Ben Okafor")
-OFFICERS: Final = ("Olga Berg", "Omar Lindt")
-"""The first one is the limit author."""
-TREASURER: Final = "Tara Novak"
-"""The only person who may pay alone."""
 SERVICES: Final = "services"
 """The name of the `bank run` process."""
 SETUP_RUNS_MAX: Final = 10
@@ -47,20 +49,7 @@ CHECK_RETRIES: Final = 2
 _EXIT_WAITING: Final = 3
 _EXITS_WITHOUT_ERROR: Final = (0, 3)
 _READY_LINE: Final = "The bank is ready."
-_ASSET_TABLE: Final = """
-[[asset]]
-code = "{code}"
-per_payment = "10,000.00"
-per_day = "500,000.00"
-"""
 _LIMITED_CUSTOMERS: Final = {"reject": "Renate Albers", "hold": "Hugo Lambert"}
-_LIMIT_TABLE: Final = """
-[[customer_limit]]
-asset = "EUR"
-customer = "{iban}"
-per_day = "1,000.00"
-action = "{action}"
-"""
 
 
 @dataclass(slots=True)
@@ -181,7 +170,7 @@ class ProductionBank:
 
     @property
     def gateway_port(self) -> int:
-        return self.party.first_port + 3
+        return self.party.first_port + founding.GATEWAY_OFFSET
 
     @property
     def hub_ports(self) -> list[int]:
@@ -190,7 +179,7 @@ class ProductionBank:
 
     @property
     def fraud_port(self) -> int:
-        return self.party.first_port + 4
+        return self.party.first_port + founding.FRAUD_OFFSET
 
     @property
     def settlement_account(self) -> str:
@@ -209,46 +198,20 @@ class ProductionBank:
 
     def render_settings(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> str:
         """Return `bank.toml`. `values` are further top-level keys, and `lists` further lists."""
-        settings: dict[str, object] = {
-            "name": self.name.replace("-", " ").title(),
-            "bic": self.bic,
-            "gateway": f"127.0.0.1:{self.gateway_port}",
-            "fraud_listen": f"127.0.0.1:{self.fraud_port}",
-            "exchange": "../exchange",
-            "banks": [name for name in LISTED_BY_BANK if name != self.name],
-            "four_eyes": True,
-            "payers": [TREASURER],
-            "readers": ["Rui Costa"],
-            **values,
-        }
         keys = {person.name: person.signer.key.hex() for person in self.staff.values()}
-        tables = {
-            "approvers": {json.dumps(name): keys[name] for name in APPROVERS},
-            "reviewers": {json.dumps(name): keys[name] for name in OFFICERS},
-            "treasurers": {json.dumps(TREASURER): keys[TREASURER]},
-            "lists": {"own": "own.csv"} | {name: str(path) for name, path in lists.items()},
-        }
-        return (
-            format_toml(settings)
-            + "".join(_ASSET_TABLE.format(code=code) for code in ASSETS)
-            + "".join(
-                _LIMIT_TABLE.format(iban=self.get_limited_customer(action).iban, action=action)
-                for action in _LIMITED_CUSTOMERS
-            )
-            + "".join(f"\n[{name}]\n{format_toml(table)}" for name, table in tables.items())
-            + '\n[screening]\nembargoes = ["KP"]\n'
-        )
+        ibans = {action: self.get_limited_customer(action).iban for action in _LIMITED_CUSTOMERS}
+        port = self.party.first_port
+        settings = founding.build_bank_settings(self.name, self.bic, port, keys, ibans)
+        settings["banks"] = [name for name in LISTED_BY_BANK if name != self.name]
+        settings["lists"] |= {name: str(path) for name, path in lists.items()}
+        return format_toml({**settings, "readers": ["Rui Costa"], **values})
 
     def set_up(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> None:
         """Write `bank.toml` and apply it. Afterwards, the root keys are offline.
 
         A single root key signs directly. Several sign an approval file, so they go offline first.
         """
-        rows = (
-            f"NK-{n},Company,{name},\n"
-            for n, name in enumerate((LISTED, self.listed_name, LISTED_PERSON))
-        )
-        (self.folder / "own.csv").write_text("id,schema,name,aliases\n" + "".join(rows))
+        founding.write_sanctions_list(self.folder, (LISTED, self.listed_name, LISTED_PERSON))
         (self.folder / SETTINGS_FILE).write_text(self.render_settings(values, lists))
         has_one_key = len(self.party.root_keys.sources) == 1
         if not has_one_key:

@@ -18,7 +18,6 @@ from pathlib import Path
 from typing import Final
 
 from localnet.consortium import HOST, Party
-from localnet.gateway import format_toml
 from localnet.network import (
     ChildProcess,
     ScriptError,
@@ -30,6 +29,7 @@ from localnet.process_usage import list_children
 from localnet.production_bank import START_S_MAX, ProductionBank
 from tallystick.cli.bank.instances import select_instance
 from tallystick.cli.bank.services import list_services
+from tallystick.cli.sandbox.founding import format_toml
 
 HOSTS: Final = {"a": "127.0.0.2", "b": "127.0.0.3"}
 LEASES: Final = {"gateway": "iso", "fraud": "fraud", "books": "follower"}

@@ -6,7 +6,6 @@ token to a folder that no settings file refers to, and that has no access token.
 A service can therefore neither find the keys nor use a copy of them.
 """
 
-import json
 import secrets
 import shutil
 from collections.abc import Sequence
@@ -16,8 +15,7 @@ from pathlib import Path
 from localnet.consortium import Party, RootKeys
 from localnet.network import run_tallystick
 from servers.softhsm import SoftHsm
-from tallystick.common.atomic_files import create_private_file
-from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.cli.sandbox.founding import create_keystore
 
 ROOT_TOKEN = "root"  # noqa: S105  # the label of a PKCS#11 token
 
@@ -72,13 +70,6 @@ class RootKeySafe:
             command = "approval", "sign", copy.name, "--keystore", source
             _run_with_keys(self.offline_folder, keys, *command)
         copy.replace(approval_file)
-
-
-def create_keystore(path: Path, password: str) -> LocalSigner:
-    """Write a new key. The password must be random, because the key derivation is fast."""
-    signer = LocalSigner.generate()
-    create_private_file(path, json.dumps(signer.to_keystore(password, True)).encode())
-    return signer
 
 
 def _list_keystores(folder: Path) -> Sequence[str]:

@@ -26,10 +26,11 @@ from localnet.consortium import Consortium
 from localnet.hub_messages import Order, render_transfer
 from localnet.network import wait_until
 from localnet.production import BANK_A, BANK_B, CENTRAL_BANK, SERVICES_TOKEN, ProductionNetwork
-from localnet.production_bank import ASSETS, LISTED, ProductionBank
+from localnet.production_bank import LISTED, ProductionBank
 from localnet.root_key_safe import RootKeySafe
 from servers import postgres, softhsm
 from servers.server_folder import install_packages
+from tallystick.cli.sandbox.founding import ASSETS
 from tests.e2e.container_engine import HSM_IMAGE, Engine, build_hsm_image
 from tests.e2e.debian_root import ROOT
 from tests.fork_server import ForkServer

@@ -9,8 +9,8 @@ import pytest
 
 from localnet.production import ProductionNetwork
 from localnet.production_bank import ProductionBank
-from localnet.root_key_safe import create_keystore
 from tallystick import BlockingWallet
+from tallystick.cli.sandbox.founding import create_keystore
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network import pkcs11_session
 from tallystick.network.wire.ids import AccountId

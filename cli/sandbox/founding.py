@@ -1,0 +1,118 @@
+"""Founds a network of separate parties on one machine, with the ceremony's own commands.
+
+The sandbox and the production test network share this code, and each runs the commands in its own
+way. Every party has a folder next to `exchange`.
+"""
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from tallystick.common.atomic_files import create_private_file
+from tallystick.wallet.keys.signers import LocalSigner
+
+HOST: Final = "127.0.0.1"
+API_OFFSET, BOOKS_OFFSET, GATEWAY_OFFSET, FRAUD_OFFSET = range(1, 5)
+"""The distance of each port from a party's first one, on which its node talks to its peers."""
+ASSETS: Final = ("EUR", "USD")
+APPROVERS: Final = ("Anna Meier", "Ben Okafor")
+OFFICERS: Final = ("Olga Berg", "Omar Lindt")
+"""The first one is the limit author."""
+TREASURER: Final = "Tara Novak"
+"""The only person who may pay alone."""
+LIST_FILE: Final = "own.csv"
+
+Commands = Mapping[str, Sequence[str]]
+"""The arguments of a `tallystick` command, by the party in whose folder it runs."""
+RunCommands = Callable[[Commands], Sequence[str]]
+"""Runs the commands concurrently, and returns the standard output of each."""
+
+
+def build_describe_options(name: str, first_port: int) -> list[str]:
+    """Return the options of `network describe` for a party that listens on loopback."""
+    return [
+        *("--as", name, "--folder", ".", "--host", HOST, f"--peer-port={first_port}"),
+        *(f"--api-port={first_port + API_OFFSET}", f"--books-port={first_port + BOOKS_OFFSET}"),
+    ]
+
+
+def found_network(
+    charter_options: Sequence[str],
+    founders: Commands,
+    run: RunCommands,
+    run_with_root_keys: RunCommands,
+    start_nodes: Callable[[], object],
+) -> None:
+    """Hold the ceremony, and return once the network is at the latest protocol level.
+
+    `founders` has each party's options for `network describe`. The caller starts the nodes, because
+    `network launch` would detach them.
+    """
+    author, folders = next(iter(founders)), ("../exchange", "--folder", ".")
+    run({author: ("network", "charter", "../exchange", *charter_options)})
+    describe = "network", "describe", "../exchange/charter.json"
+    run_with_root_keys({name: (*describe, *options) for name, options in founders.items()})
+    (assembly,) = run({author: ("network", "assemble", "../exchange", "--json")})
+    fingerprint = "--fingerprint", json.loads(assembly)["fingerprint"]
+    run_with_root_keys(dict.fromkeys(founders, ("network", "countersign", *folders, *fingerprint)))
+    run(dict.fromkeys(founders, ("network", "launch", *folders, "--configure-only")))
+    start_nodes()
+    run_with_root_keys(dict.fromkeys(founders, ("network", "launch", *folders, "--no-start")))
+
+
+def build_bank_settings(
+    name: str, bic: str, first_port: int, keys: Mapping[str, str], limited_ibans: Mapping[str, str]
+) -> dict[str, Any]:
+    """Return the content of a `bank.toml` with every control on.
+
+    `keys` has each person's public key. `limited_ibans` has the customer for whom the bank will
+    `hold` or `reject` above 1,000 EUR a day.
+    """
+    return {
+        "name": name.replace("-", " ").title(),
+        "bic": bic,
+        "gateway": f"{HOST}:{first_port + GATEWAY_OFFSET}",
+        "fraud_listen": f"{HOST}:{first_port + FRAUD_OFFSET}",
+        "exchange": "../exchange",
+        "four_eyes": True,
+        "payers": [TREASURER],
+        "asset": [
+            {"code": code, "per_payment": "10,000.00", "per_day": "500,000.00"} for code in ASSETS
+        ],
+        "customer_limit": [
+            {"asset": "EUR", "customer": iban, "per_day": "1,000.00", "action": action}
+            for action, iban in limited_ibans.items()
+        ],
+        "approvers": {person: keys[person] for person in APPROVERS},
+        "reviewers": {person: keys[person] for person in OFFICERS},
+        "treasurers": {TREASURER: keys[TREASURER]},
+        "lists": {"own": LIST_FILE},
+        "screening": {"embargoes": ["KP"]},
+    }
+
+
+def format_toml(values: Mapping[str, object]) -> str:
+    """Format simple values, whose syntax is the same as in JSON, and one level of tables."""
+    lines, tables = [], []
+    for name, value in values.items():
+        if isinstance(value, dict):
+            tables.append(f"\n[{name}]\n{format_toml(value)}")
+        elif isinstance(value, list) and value and isinstance(value[0], dict):
+            tables += [f"\n[[{name}]]\n{format_toml(row)}" for row in value]
+        else:
+            lines.append(f"{json.dumps(name) if ' ' in name else name} = {json.dumps(value)}\n")
+    return "".join(lines + tables)
+
+
+def write_sanctions_list(folder: Path, companies: Sequence[str]) -> None:
+    """Write the list that `build_bank_settings` names."""
+    rows = (f"NK-{number},Company,{name},\n" for number, name in enumerate(companies))
+    (folder / LIST_FILE).write_text("id,schema,name,aliases\n" + "".join(rows))
+
+
+def create_keystore(path: Path, password: str) -> LocalSigner:
+    """Write a new key. The password must be random, because the key derivation is fast."""
+    signer = LocalSigner.generate()
+    create_private_file(path, json.dumps(signer.to_keystore(password, True)).encode())
+    return signer

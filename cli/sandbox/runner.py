@@ -1,0 +1,137 @@
+"""Creates a sandbox if necessary, and runs its processes until it is cancelled."""
+
+import asyncio
+import shutil
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from tallystick.cli.bank.runner import BankRunner
+from tallystick.cli.bank.service_process import ServiceProcess
+from tallystick.cli.sandbox import provisioning
+from tallystick.cli.sandbox.command_pool import CommandPool
+from tallystick.cli.sandbox.founding import HOST
+from tallystick.cli.sandbox.layout import PARTIES, PORT_COUNT, Sandbox
+from tallystick.cli.sandbox.seed_data import seed_payments
+from tallystick.cli.sandbox.simulated_hub import SimulatedHub
+from tallystick.cli.sandbox.web_proxy import serve_pages
+from tallystick.common.child_processes import tallystick_command
+from tallystick.common.errors import OperationalError
+from tallystick.node.storage.folder_lock import IN_USE, FolderInUse, FolderLock
+
+START_S_MAX: Final = 300
+
+
+@contextmanager
+def lock_sandbox(folder: Path, base_port: int | None, *, reset: bool) -> Iterator[Sandbox]:
+    """Lock the folder, and delete a sandbox that is incomplete or is to be reset.
+
+    Raises `OperationalError`, and deletes nothing, if the folder contains something other than a
+    sandbox, or if the sandbox cannot start.
+    """
+    is_new = all(path.name == IN_USE for path in folder.glob("*"))
+    sandbox = Sandbox(folder.resolve()) if is_new else Sandbox.load(folder)
+    try:
+        lock = FolderLock(folder)
+    except FolderInUse as error:
+        message = f"the sandbox in {folder} is already running, as process {error.holder}"
+        raise OperationalError(message) from None
+    with lock:
+        sandbox.is_complete &= not reset
+        if sandbox.is_complete and base_port not in (None, sandbox.base_port):
+            raise OperationalError("the ports of an existing sandbox change only with --reset")
+        sandbox.base_port = base_port or sandbox.base_port
+        _check_ports(sandbox.base_port)
+        sandbox.save()
+        data = () if sandbox.is_complete else (*PARTIES, "exchange")
+        for path in filter(Path.exists, (sandbox.links_folder, *map(folder.joinpath, data))):
+            shutil.rmtree(path)
+        yield sandbox
+
+
+def _check_ports(base_port: int) -> None:
+    for port in range(base_port, base_port + PORT_COUNT):
+        try:
+            socket.create_server((HOST, port)).close()
+        except OSError:
+            raise OperationalError(
+                f"port {port} is in use; stop that program, or create a sandbox with --base-port"
+            ) from None
+
+
+class SandboxRunner:
+    """Runs one sandbox. `report` receives the progress, and later the services' events."""
+
+    def __init__(self, sandbox: Sandbox, report: Callable[[str], None]) -> None:
+        self._sandbox, self._report = sandbox, report
+        self._tasks = asyncio.TaskGroup()
+        self._nodes: list[ServiceProcess] = []
+        self._is_serving = False
+
+    async def run(self, on_ready: Callable[[], None]) -> None:
+        """Run until cancelled. Raise `OperationalError` if a part fails."""
+        try:
+            async with self._tasks:
+                await self._start()
+                async with serve_pages(self._sandbox):
+                    on_ready()
+                    self._is_serving = True
+                    try:
+                        await SimulatedHub(self._sandbox, self._report).run()
+                    finally:
+                        self._is_serving = False
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        finally:
+            await asyncio.gather(*(node.stop() for node in self._nodes))
+
+    async def _start(self) -> None:
+        sandbox = self._sandbox
+        if sandbox.is_complete:
+            self._start_nodes()
+            await self._start_banks()
+            return
+        self._report("Founding a network and setting up two banks…")
+        start_nodes = partial(asyncio.get_running_loop().call_soon_threadsafe, self._start_nodes)
+        with closing(CommandPool(sandbox.folder, len(PARTIES))) as pool:
+            await asyncio.to_thread(provisioning.create_network, sandbox, pool.run, start_nodes)
+            await self._start_banks()
+            self._report("Adding customers and payments…")
+            await asyncio.to_thread(provisioning.fund_accounts, sandbox, pool.run)
+        await seed_payments(sandbox)
+        sandbox.is_complete = True
+        sandbox.save()
+
+    def _start_nodes(self) -> None:
+        for party in PARTIES:
+            self._tasks.create_task(self._run_node(self._sandbox.folder / party / "node"))
+
+    async def _run_node(self, folder: Path) -> None:
+        command = tallystick_command("node", "run", "--config", str(folder / "node.toml"))
+        node = ServiceProcess(command, folder, folder / "node.log")
+        self._nodes.append(node)
+        while node.exit_code is None:  # noqa: ASYNC110  # the process has no event
+            await asyncio.sleep(0.5)
+        raise OperationalError(f"the node in {folder} {node.describe_exit()}")
+
+    async def _start_banks(self) -> None:
+        self._report("Starting the banks' services…")
+        readiness = {bank: asyncio.Event() for bank in (self._sandbox.own, self._sandbox.other)}
+        for bank, ready in readiness.items():
+            report = partial(self._report_event, bank.name)
+            runner = BankRunner(bank.folder, report, with_node=False)
+            self._tasks.create_task(runner.run(asyncio.Event(), ready.set))
+        try:
+            async with asyncio.timeout(START_S_MAX):
+                for ready in readiness.values():
+                    await ready.wait()
+        except TimeoutError:
+            logs = self._sandbox.folder / "*/run/*.log"
+            raise OperationalError(f"the banks are not ready; see {logs}, or use --reset") from None
+
+    def _report_event(self, bank: str, event: str) -> None:
+        if self._is_serving:
+            self._report(f"{bank}: {event}")

@@ -1,0 +1,74 @@
+"""Runs `tallystick sandbox`, and the commands that its user types."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+from typer.testing import CliRunner
+
+from tallystick.__main__ import app
+
+PATH = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
+TIMEOUT_S = 120
+
+
+class SandboxProcess:
+    def __init__(self, home):
+        self.home = home
+        self.output = ""
+
+    def start(self, *options):
+        """Start the sandbox in `home`, and wait until it has printed its links."""
+        # A user's own settings must not reach the set-up commands.
+        variables = {"PATH": PATH, "TALLYSTICK_NETWORK": "another-network"}
+        with (self.home / "sandbox.log").open("w") as log:
+            self.process = subprocess.Popen(
+                ["tallystick", "sandbox", *options],
+                cwd=self.home,
+                env=os.environ | variables,
+                stdout=subprocess.PIPE,
+                stderr=log,
+                text=True,
+            )
+        self.output = ""
+        while "Ctrl-C" not in self.output:
+            line = self.process.stdout.readline()
+            assert line, (self.home / "sandbox.log").read_text()
+            self.output += line
+
+    def stop(self):
+        self.process.send_signal(signal.SIGINT)
+        try:
+            self.process.communicate(timeout=TIMEOUT_S)
+        finally:
+            self.process.kill()
+        log = (self.home / "sandbox.log").read_text()
+        assert self.process.returncode == 0, log
+        assert "Traceback" not in log
+
+
+def run_shell(script, folder):
+    """Run a script that must succeed, and return its standard output."""
+    result = subprocess.run(
+        ["bash", "-euc", script],
+        cwd=folder,
+        env=os.environ | {"PATH": PATH},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+def run_cli(*args, exit_code=0):
+    result = CliRunner().invoke(app, list(map(str, args)), catch_exceptions=False)
+    assert result.exit_code == exit_code, (args, result.output)
+    return result.output
+
+
+def query_as(sandbox, login, *args):
+    return json.loads(run_cli(*args, "--as", login, "--network", sandbox.own.folder, "--json"))
