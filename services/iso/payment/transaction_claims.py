@@ -69,10 +69,16 @@ _ORIGINAL_NOT_PAID: Final = Verdict(
     "reached the ledger. If it has no status, resend it as it was first sent.",
 )
 ORIGINAL_LOST: Final = Verdict(
-    PENDING, None, "Do not pay again: this TxId was used without a UETR. Resend that message."
+    PENDING,
+    None,
+    "Do not pay again: this TxId was used without a UETR. Resend that message.",
+    is_waiting=True,
 )
 _FORM_CHANGED: Final = Verdict(
-    PENDING, None, "payment_id has changed. The payment waits until earlier ones have expired."
+    PENDING,
+    None,
+    "payment_id has changed. The payment waits until earlier ones have expired.",
+    is_waiting=True,
 )
 
 
