@@ -5,6 +5,7 @@ worker claims its messages. A claim only saves work, because `message_store` and
 """
 
 import asyncio
+import math
 import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
@@ -34,33 +35,20 @@ from tallystick.services.iso.payment.payment_attempts import (
 )
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
+from tallystick.services.iso.scheduler import BATCH_SIZE, Lane
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
 
-BATCH_SIZE: Final = 500
-"""Maximum number of messages per batch."""
-ACTIVE_MAX: Final = 4 * BATCH_SIZE
-"""Maximum number of messages in concurrent batches. While one waits for its block, the next is
-signed.
-"""
-SLOW_BATCH_S: Final = 5.0
-"""Time after which a batch no longer counts as active, so that it cannot delay other messages."""
-IN_PROGRESS_MAX: Final = 4 * ACTIVE_MAX
-"""Maximum number of messages in memory, including those of slow batches."""
 CLAIM_MS: Final = 2_500
 """How long a claim lasts without renewal. After that, another instance takes the message."""
 RENEW_INTERVAL_S: Final = 1.0
-PARTIAL_BATCH_WAIT_S: Final = 0.5
-"""The longest wait for a batch that is not full to reach the ledger, and for the one before it to
-end. Messages that arrive meanwhile share the next batch's requests and commits.
-"""
+URGENT_MS: Final = 15_000
+"""The age up to which an urgent message is retried in its own lane."""
 UNREAD_MS_MAX: Final = 1_000
 """The age up to which a new message is processed without reading its row, and so without a claim.
 The intake's reservation must last until the first renewal.
 """
-ADMITTED_MAX: Final = 2 * BATCH_SIZE
-"""Number of requests' messages that await their first pass, at which new payments are refused."""
 RECHECK_MS: Final = 5_000
 """Delay before rechecking a message whose outcome is unknown."""
 FIRST_RECHECK_MS: Final = 500
@@ -102,6 +90,8 @@ class WorkerDependencies:
     now_ms: Callable[[], int]
     shared_account: bytes | None = None
     """The paying account, if other instances may use the same store."""
+    is_urgent: Callable[[Message], bool] = lambda _: False
+    """Selects the new messages that no backlog may delay."""
 
 
 class GatewayWorker:
@@ -113,19 +103,11 @@ class GatewayWorker:
         """
         self._parts = parts
         self._open_after_ms = open_after_ms
-        self._in_progress: dict[int, float] = {}
-        """When the batch of each message began."""
+        self._ordinary = Lane[PaymentWithRow](poll_s=0.0)
+        self._urgent = Lane[PaymentWithRow](wait_s_max=0.2)
+        self._wakeups = {self._ordinary: asyncio.Event(), self._urgent: asyncio.Event()}
         self._reserved: list[int] = []
         """The messages of this instance's requests, which other instances do not see yet."""
-        self._parsed: dict[int, PaymentWithRow] = {}
-        """The messages that this instance has just stored, oldest first."""
-        self._admitted: set[int] = set()
-        """The messages of small requests whose first pass has not ended."""
-        self._submitted: dict[int, asyncio.Event] = {}
-        """Set once the latest batch waits for the ledger, by the numbers of its messages."""
-        self._poll_s = 0.0
-        """When the store is next read for due messages."""
-        self._wakeup = asyncio.Event()
         self._pending_reports = CallBatcher(self._report_pending_groups, BATCH_SIZE)
         self._error = ""
         self._error_s = 0.0
@@ -146,31 +128,35 @@ class GatewayWorker:
     @property
     def has_slow_claims(self) -> bool:
         """Whether a batch that another instance could take over has outlasted a renewal."""
-        oldest_s = min(self._in_progress.values(), default=time.monotonic())
-        return bool(self._parts.shared_account) and time.monotonic() - oldest_s > RENEW_INTERVAL_S
+        return bool(self._parts.shared_account and self._list_running(RENEW_INTERVAL_S))
 
     @property
     def is_overloaded(self) -> bool:
         """Whether requests have brought more messages than the worker keeps up with."""
-        return len(self._admitted) >= ADMITTED_MAX
+        return self._ordinary.is_overloaded
 
     def wake(self, reserved: Sequence[int] = ()) -> None:
         """Wake the worker because messages in the store are due."""
         if self._parts.shared_account is not None:
             self._reserved += reserved
-        self._poll_s = 0.0
-        self._wakeup.set()
+        self._poll_after(0.0)
+
+    def _poll_after(self, delay_s: float) -> None:
+        self._ordinary.poll_s = min(self._ordinary.poll_s, time.monotonic() + delay_s)
+        self._wakeups[self._ordinary].set()
 
     def accept(self, result: IntakeResult, is_request: bool = False) -> None:
         """Take the messages that this instance's intake has just stored."""
-        new = {pair[0].number: pair for pair in result.messages}
-        new = {number: pair for number, pair in new.items() if number not in self._in_progress}
-        if is_request:
-            self._admitted.update(new)
-        if new and len(self._parsed) < ACTIVE_MAX:
-            self._parsed |= new
-            self._wakeup.set()
-        elif result.new:
+        by_lane = defaultdict[Lane[PaymentWithRow], dict[int, PaymentWithRow]](dict)
+        for row, message in result.messages:
+            if not self._ordinary.is_running(row.number):  # a poll may have found it first
+                is_urgent = self._parts.is_urgent(message) and not self._is_impaired
+                by_lane[self._urgent if is_urgent else self._ordinary][row.number] = row, message
+        for lane, messages in by_lane.items():
+            self._wakeups[lane].set()
+            if not lane.add(messages, is_request and lane is self._ordinary):
+                self.wake(list(messages))
+        if result.new and not result.messages:
             self.wake(result.numbers)
 
     async def run(self) -> None:
@@ -179,42 +165,50 @@ class GatewayWorker:
             group.create_task(self._report_overdue_periodically())
             if self._parts.shared_account is not None:
                 group.create_task(self._renew_claims_periodically())
-            previous: asyncio.Task[None] | None = None
-            while True:
-                self._wakeup.clear()
-                if not self._has_capacity():
-                    await sleep_unless_stopped(POLL_INTERVAL_S, self._wakeup)
-                elif rows := await self._select_batch():
-                    numbers, submitted = [row.number for row in rows], asyncio.Event()
-                    self._in_progress |= dict.fromkeys(numbers, time.monotonic())
-                    self._submitted = dict.fromkeys(numbers, submitted)
-                    task = group.create_task(self._process_batch(rows))
-                    wait_s = PARTIAL_BATCH_WAIT_S if len(rows) < BATCH_SIZE else 0
-                    with suppress(TimeoutError):  # the task has always started by then
-                        async with asyncio.timeout(wait_s):
-                            await submitted.wait()
-                            if previous is not None:
-                                await asyncio.wait([previous])
-                    previous = task
-                elif not self._parsed:
-                    await sleep_unless_stopped(self._poll_s - time.monotonic(), self._wakeup)
+            group.create_task(self._run_lane(self._urgent, group))
+            await self._run_lane(self._ordinary, group)
+
+    async def _run_lane(self, lane: Lane[PaymentWithRow], group: asyncio.TaskGroup) -> None:
+        while True:
+            self._wakeups[lane].clear()
+            now_s = time.monotonic()
+            if (delay_s := lane.compute_start_s(now_s) - now_s) > 0:
+                await sleep_unless_stopped(min(delay_s, POLL_INTERVAL_S), self._wakeups[lane])
+            elif rows := _list_queued(lane) if lane is self._urgent else await self._select_batch():
+                parsed = lane.start((row.number for row in rows), time.monotonic())
+                group.create_task(self._run_batch(lane, rows, parsed))
+
+    async def _run_batch(
+        self,
+        lane: Lane[PaymentWithRow],
+        rows: Sequence[message_store.MessageRow],
+        parsed: Mapping[int, PaymentWithRow],
+    ) -> None:
+        parts, numbers = self._parts, [row.number for row in rows]
+        await self._process_batch(rows, parsed)
+        with suppress(OperationalError):  # the ordinary lane finds what is left
+            while lane is self._urgent and rows and parts.now_ms() - rows[-1].came_ms < URGENT_MS:
+                if rows := await parts.answers.list_open_messages(numbers):
+                    await asyncio.sleep(FIRST_RECHECK_MS / 1_000)
+                    await self._process_batch(await parts.answers.list_open_messages(numbers))
+        lane.remove(set(numbers))
+        self._wakeups[lane].set()
 
     async def _select_batch(self) -> list[message_store.MessageRow]:
         """Return the next messages. New ones skip the store unless older ones may be due there."""
-        fresh = [row for row, _ in islice(self._parsed.values(), BATCH_SIZE)]
-        is_recent = not fresh or self._parts.now_ms() - fresh[0].came_ms < UNREAD_MS_MAX
-        if is_recent and time.monotonic() < self._poll_s and not (fresh and self._is_impaired):
+        lane, fresh = self._ordinary, _list_queued(self._ordinary)
+        is_recent = fresh and self._parts.now_ms() - fresh[0].came_ms < UNREAD_MS_MAX
+        is_poll_due = lane.has_backlog or time.monotonic() >= lane.poll_s
+        if is_recent and not (is_poll_due or self._is_impaired):
             return fresh
-        self._poll_s = time.monotonic() + POLL_INTERVAL_S
-        waiting = self._admitted | self._parsed.keys()
+        lane.poll_s = time.monotonic() + POLL_INTERVAL_S
+        waiting = lane.admitted | lane.queue.keys()
         rows = await self._read_due_messages()
-        if len(rows) == BATCH_SIZE or self._reserved:
-            self._poll_s = 0.0
-        else:  # the others were taken by another instance, erased, or left to a later poll
-            for number in waiting.difference(self._in_progress, (row.number for row in rows)):
-                self._admitted.discard(number)
-                self._parsed.pop(number, None)
-        return rows
+        lane.has_backlog = len(rows) == BATCH_SIZE or bool(self._reserved)
+        if not lane.has_backlog:  # another instance took the others, or a later poll finds them
+            lane.remove(waiting.difference(lane.list_running(), (row.number for row in rows)))
+        urgent = {*self._urgent.queue, *self._urgent.list_running()}
+        return [row for row in rows if row.number not in urgent]
 
     def begin_draining(self) -> None:
         """Leave all messages to the other instances, except those of this instance's requests."""
@@ -224,14 +218,13 @@ class GatewayWorker:
         """Give the running batches time to end, so that no message waits for a claim."""
         deadline_s = time.monotonic() + CLAIM_MS / 1_000
         while self._parts.shared_account and time.monotonic() < deadline_s:
-            if not (self._in_progress or self._parsed):
+            if not (self._list_running() or self._ordinary.queue or self._urgent.queue):
                 return
             await asyncio.sleep(0.05)
 
-    def _has_capacity(self) -> bool:
-        slow_s = time.monotonic() - SLOW_BATCH_S
-        active_count = sum(began_s > slow_s for began_s in self._in_progress.values())
-        return active_count + BATCH_SIZE <= ACTIVE_MAX and len(self._in_progress) < IN_PROGRESS_MAX
+    def _list_running(self, age_s_min: float = -math.inf) -> list[int]:
+        before_s = time.monotonic() - age_s_min
+        return self._ordinary.list_running(before_s) + self._urgent.list_running(before_s)
 
     @property
     def _is_impaired(self) -> bool:
@@ -241,10 +234,7 @@ class GatewayWorker:
         """Renew the claims of batches that take long, unless another instance may do better."""
         while True:
             await asyncio.sleep(RENEW_INTERVAL_S)
-            recent_s = time.monotonic() - RENEW_INTERVAL_S / 2
-            numbers = [
-                number for number, began_s in self._in_progress.items() if began_s < recent_s
-            ]
+            numbers = self._list_running(RENEW_INTERVAL_S / 2)
             if numbers and not self._is_impaired:
                 until_ms = self._parts.now_ms() + CLAIM_MS
                 with suppress(OperationalError):
@@ -272,14 +262,15 @@ class GatewayWorker:
             after = max(row.number for row in rows)
 
     async def _read_due_messages(self) -> list[message_store.MessageRow]:
-        parts, now_ms, busy = self._parts, self._parts.now_ms(), list(self._in_progress)
+        parts, now_ms = self._parts, self._parts.now_ms()
+        busy = [*self._list_running(), *self._urgent.queue]
         try:
             if parts.shared_account is None:
                 return await parts.database.read(
                     message_store.read_due_messages, now_ms, BATCH_SIZE, busy
                 )
             reserved, self._reserved = self._reserved[:BATCH_SIZE], self._reserved[BATCH_SIZE:]
-            fresh = (row for row, _ in islice(self._parsed.values(), BATCH_SIZE))
+            fresh = _list_queued(self._ordinary)
             reserved += [row.number for row in fresh if now_ms - row.came_ms < CLAIM_MS]
             # An instance that cannot pay takes only what the others have left for a while.
             due_ms, reserved = (now_ms - CLAIM_MS, []) if self._is_impaired else (now_ms, reserved)
@@ -296,10 +287,12 @@ class GatewayWorker:
             self._record_error(error)
             return []
 
-    async def _process_batch(self, rows: Sequence[message_store.MessageRow]) -> None:
+    async def _process_batch(
+        self, rows: Sequence[message_store.MessageRow], parsed: Mapping[int, PaymentWithRow] = {}
+    ) -> None:
         """Process one batch. Operational errors are logged, and the batch is retried later."""
         try:
-            await self._dispatch_messages(rows)
+            await self._dispatch_messages(rows, parsed)
             self._error = ""
         except CorruptRecord as error:  # a record that one of the messages refers to
             self._parts.answers.metrics.damaged_records.inc()
@@ -311,13 +304,6 @@ class GatewayWorker:
             await asyncio.sleep(ERROR_PAUSE_S)
         except Exception as error:  # noqa: BLE001  # it is logged once its message is known
             await self._isolate_failure(rows, error)
-        finally:
-            if not self._has_capacity():
-                self._wakeup.set()
-            for row in rows:
-                self._in_progress.pop(row.number, None)
-                self._admitted.discard(row.number)
-                self._mark_submitted(row.number)
 
     async def _isolate_failure(
         self, rows: Sequence[message_store.MessageRow], error: Exception
@@ -334,22 +320,20 @@ class GatewayWorker:
         with suppress(OperationalError):
             await self._parts.database.write(message_store.reschedule, [row.number], retry_ms)
 
-    def _mark_submitted(self, number: int) -> None:
-        if submitted := self._submitted.get(number):
-            submitted.set()
-
     def _record_error(self, error: Exception) -> None:
         if self._error != str(error):
             log.warning("message processing is blocked; will retry", why=str(error))
         self._error, self._error_s = str(error), time.monotonic()
 
-    async def _dispatch_messages(self, rows: Sequence[message_store.MessageRow]) -> None:
+    async def _dispatch_messages(
+        self, rows: Sequence[message_store.MessageRow], parsed: Mapping[int, PaymentWithRow] = {}
+    ) -> None:
         parts = self._parts
         messages: dict[int, Message | None] = {}
         for row in rows:
-            stored, parsed = self._parsed.pop(row.number, (row, None))
-            if parsed is not None and stored.sealed == row.sealed and is_payment_message(parsed):
-                messages[row.number] = parsed
+            stored, known = parsed.get(row.number, (row, None))
+            if known is not None and stored.sealed == row.sealed and is_payment_message(known):
+                messages[row.number] = known
         if unread := [row for row in rows if row.number not in messages]:
             pairs = await asyncio.to_thread(message_store.decrypt_intact_rows, parts.vault, unread)
             messages |= {row.number: message for row, message in pairs}
@@ -443,7 +427,9 @@ class GatewayWorker:
         unassigned: list[PaymentWithRow] = []
         async with aclosing(parts.processor.pay(list(payments.values()))) as reports:
             async for verdicts in reports:
-                self._mark_submitted(next(iter(payments)))
+                for lane, wakeup in self._wakeups.items():
+                    if lane.record_progress(next(iter(payments)), bool(verdicts), time.monotonic()):
+                        wakeup.set()
                 latest_statuses |= verdicts
                 final_statuses = []
                 for number, verdict in verdicts.items():
@@ -478,8 +464,7 @@ class GatewayWorker:
         await parts.answers.send_warnings(warnings)
         for delay_ms, numbers in by_delay.items():
             await parts.database.write(message_store.reschedule, numbers, now_ms + delay_ms)
-            self._poll_s = min(self._poll_s, time.monotonic() + delay_ms / 1_000)
-            self._wakeup.set()
+            self._poll_after(delay_ms / 1_000)
 
     async def report_pending(self, rows: Sequence[message_store.MessageRow]) -> None:
         """Report PDNG for those of these payments that have no response yet.
@@ -506,6 +491,10 @@ class GatewayWorker:
         )
         for _ in groups:
             yield None
+
+
+def _list_queued(lane: Lane[PaymentWithRow]) -> list[message_store.MessageRow]:
+    return [row for row, _ in islice(lane.queue.values(), BATCH_SIZE)]
 
 
 OUTCOME_UNKNOWN_TEXT: Final = "The outcome of the payment is not known yet."

@@ -32,7 +32,7 @@ from tallystick.services.books.compliance.screening.requests import (
     load_requests,
     outgoing_request_key,
 )
-from tallystick.services.iso import api, worker
+from tallystick.services.iso import api, scheduler, worker
 from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.payment import declared_forms, duplicate_check
@@ -230,7 +230,7 @@ async def test_overloaded_gateway_refuses_a_new_payment_but_answers_a_resend(
     async with serve_payer(payer, tmp_path) as (_, post):
         response = await post(stored)
         with monkeypatch.context() as patch:
-            patch.setattr(worker, "ADMITTED_MAX", 0)
+            patch.setattr(scheduler, "ADMITTED_MAX", 0)
             assert (await post(new)).startswith("429 1 ")
             assert await post(stored) == response
         assert "<TxSts>ACSC<" in await post(new)
@@ -257,11 +257,10 @@ async def test_payment_whose_party_is_erased_on_the_way_is_not_paid_unscreened(p
     async with serve_payer(payer, tmp_path, works=False, hand_over=False) as (hub, _):
         running, keys = hub.gateway.worker, hub.gateway.worker._parts.vault
         result = await hub.gateway.inbox._intake.ingest_request(build_payments(1)[0].encode())
-        running.accept(result)
         ((row, _),) = result.messages
         keys.destroy_keys(split_subject_ids(row.people)[:1])
-        for _ in range(2):  # from memory, and then from the store
-            await running._process_batch([row])
+        for parsed in {row.number: result.messages[0]}, {}:  # from memory, and then from the store
+            await running._process_batch([row], parsed)
         assert (
             await running._parts.inquiries.ledger.before.find_earlier_transactions([row.key]) == {}
         )

@@ -14,7 +14,7 @@ import pytest
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.db.connections import open_database
-from tallystick.services.iso import worker
+from tallystick.services.iso import scheduler, worker
 from tallystick.services.iso.delivery import atomic_folder
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.intake import inbox
@@ -307,10 +307,9 @@ async def test_slow_batches_do_not_delay_later_payments(bank, monkeypatch, batch
         ("BATCH_SIZE", batch_size),
         ("ACTIVE_MAX", 4 * batch_size),
         ("SLOW_BATCH_S", 0.1),
-        ("PARTIAL_BATCH_WAIT_S", 0),
-        ("POLL_INTERVAL_S", 0.01),
     ):
-        monkeypatch.setattr(worker, name, value)
+        monkeypatch.setattr(scheduler, name, value)
+    monkeypatch.setattr(worker, "POLL_INTERVAL_S", 0.01)
     started = asyncio.Queue()
 
     async def hang(_):
@@ -323,7 +322,7 @@ async def test_slow_batches_do_not_delay_later_payments(bank, monkeypatch, batch
         for uetr in make_uetrs(6):
             await bank.take(payment_xml(uetr))
             await started.get()
-    assert len(bank.worker._in_progress) == 6
+    assert len(bank.worker._list_running()) == 6
     task.cancel()
 
 

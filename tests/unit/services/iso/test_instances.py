@@ -203,14 +203,14 @@ async def test_instance_of_a_former_account_claims_nothing(instances):
     await second.database.write(store_ownership.acquire, Identity(1, b"b" * 20), (), b"", 0)
     await first.take(PAYMENTS[0])
     first.worker.accept(await first.intake.ingest_request(PAYMENTS[1].encode()))
-    assert first.worker._parsed == {}
+    assert first.worker._ordinary.queue == {}
     assert await first.worker._select_batch() == []
 
 
 async def test_new_request_needs_no_claim_until_its_reservation_is_about_to_end(instances):
     first, second = instances
     assert await first.worker._select_batch() == []
-    first.worker._poll_s = math.inf
+    first.worker._ordinary.poll_s = math.inf
     first.worker.accept(await first.intake.ingest_request(PAYMENTS[0].encode()), is_request=True)
     with count_work(first.database) as transactions:
         assert len(await first.worker._select_batch()) == 1
@@ -218,7 +218,7 @@ async def test_new_request_needs_no_claim_until_its_reservation_is_about_to_end(
     second.now_ms = first.now_ms = first.now_ms + worker.CLAIM_MS
     assert len(await second.worker._select_batch()) == 1
     assert await first.worker._select_batch() == []
-    assert (first.worker._parsed, first.worker._admitted) == ({}, set())
+    assert (first.worker._ordinary.queue, first.worker._ordinary.admitted) == ({}, set())
 
 
 async def test_impaired_or_draining_instance_leaves_messages_to_the_other(instances):
@@ -241,7 +241,7 @@ async def test_slow_batch_makes_an_instance_notice_that_no_node_responds(instanc
     wallet = SimpleNamespace(endpoints=SimpleNamespace(all=("a", "b"), exchange=exchange))
     checks = monitor.Monitor(first.database, wallet, first.worker, first.intake, int)
     task = asyncio.create_task(checks._watch_nodes())
-    first.worker._in_progress[1] = -math.inf
+    first.worker._ordinary.start([1], -math.inf)
     async with asyncio.timeout(60):
         for is_cut_off in (True, False):
             while first.worker.is_cut_off != is_cut_off:

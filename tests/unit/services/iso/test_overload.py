@@ -1,14 +1,15 @@
-"""The worker overlaps its batches, repeats no work, and refuses payments beyond its capacity."""
+"""The worker paces its batches, repeats no work, and refuses payments beyond its capacity."""
 
 import asyncio
 import math
+from dataclasses import replace
 
 import pytest
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.db.connections import open_database
-from tallystick.services.iso import worker
+from tallystick.services.iso import scheduler, worker
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.store import message_store
 from tests.unit.network.iso20022.samples import sample_document
@@ -20,7 +21,7 @@ CAPACITY = 4
 
 @pytest.fixture
 async def gateway(tmp_path, monkeypatch):
-    monkeypatch.setattr(worker, "ADMITTED_MAX", CAPACITY)
+    monkeypatch.setattr(scheduler, "ADMITTED_MAX", CAPACITY)
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     async with running_gateway(tmp_path, database) as harness:
         yield harness
@@ -46,7 +47,8 @@ async def test_five_times_the_capacity_keeps_the_rate_and_costs_one_read(gateway
         assert {error.reason for error in errors} == {RejectReason.OVERLOADED}
         assert work.counts == {"thread jobs": 2, "reads": 1, "statements": 1}, work.describe()
         assert (await gateway.database.read(message_store.read_backlog))[0] == CAPACITY
-        await gateway.process_due()
+        rows = await gateway.worker._select_batch()
+        await gateway.worker._run_batch(gateway.worker._ordinary, rows, {})
         assert len(gateway.read_statuses()) == round_ * CAPACITY
 
 
@@ -78,37 +80,49 @@ async def test_pending_status_is_built_once(gateway):
     assert work.counts["encryptions"] == 3
 
 
-async def test_next_batch_starts_when_one_reaches_the_ledger_and_at_most_two_run(
-    gateway, monkeypatch
-):
-    batches = asyncio.Queue()
+@pytest.fixture
+async def batches(gateway, monkeypatch):
+    """Run the worker. Yield a queue with each batch's size and a future for its status."""
+    started = asyncio.Queue()
 
     async def pay(payments):
-        batches.put_nowait((len(payments), submit := asyncio.Event(), settle := asyncio.Event()))
-        await submit.wait()
+        started.put_nowait((len(payments), status := asyncio.Future()))
         yield {}
-        await settle.wait()
-        yield {row.number: SETTLED for row, _ in payments}
+        yield dict.fromkeys((row.number for row, _ in payments), await status)
 
-    async def post_next(count):
-        for _ in range(count):
-            await post(gateway, next(texts))
-
-    monkeypatch.setattr(worker, "PARTIAL_BATCH_WAIT_S", None)
-    monkeypatch.setattr(worker, "ADMITTED_MAX", math.inf)
-    gateway.payments.pay, texts = pay, map(payment_xml, make_uetrs(6))
-    await post_next(1)
+    for name in "WAIT_FACTOR", "SLOW_BATCH_S", "ADMITTED_MAX":
+        monkeypatch.setattr(scheduler, name, math.inf)
+    gateway.payments.pay, gateway.worker._ordinary._wait_s_max = pay, math.inf
     task = asyncio.create_task(gateway.worker.run())
-    try:
-        async with asyncio.timeout(120):
-            _, submit_first, settle_first = await batches.get()
-            await post_next(2)
-            submit_first.set()
-            size, submit_second, _ = await batches.get()
-            submit_second.set()
-            await post_next(3)
-            settle_first.set()
-            assert (size, (await batches.get())[0]) == (2, 3)
-    finally:
-        task.cancel()
-        await asyncio.wait([task])
+    yield started
+    task.cancel()
+    await asyncio.wait([task])
+
+
+async def test_messages_collect_until_the_previous_batch_has_outcomes(gateway, batches):
+    first, *others = map(payment_xml, make_uetrs(4))
+    async with asyncio.timeout(120):
+        await post(gateway, first)
+        _, status = await batches.get()
+        for text in others:
+            await post(gateway, text)
+        status.set_result(SETTLED)
+        assert (await batches.get())[0] == 3
+
+
+async def test_urgent_payment_and_its_retry_pass_a_full_worker(gateway, batches, monkeypatch):
+    monkeypatch.setattr(scheduler, "IN_PROGRESS_MAX", 2)
+    monkeypatch.setattr(worker, "FIRST_RECHECK_MS", 0)
+    gateway.worker._parts = replace(gateway.worker._parts, is_urgent=lambda _: True)
+    urgent, *bulk = map(payment_xml, make_uetrs(6))
+    async with asyncio.timeout(120):
+        gateway.worker.accept(await gateway.take(*bulk[:2]))
+        await batches.get()
+        gateway.worker.accept(await gateway.take(*bulk[2:]))
+        result = await post(gateway, urgent)
+        for verdict in Verdict(PENDING), SETTLED:
+            size, status = await batches.get()
+            assert size == 1
+            status.set_result(verdict)
+        (response,) = await gateway.answers.wait_for_final_responses(result.numbers, 120)
+    assert b"ACSC" in response
