@@ -31,9 +31,7 @@ def render_pages() -> dict[str, str]:
     return {
         "python-sdk.md": sdk_page.generate(),
         "cli.md": cli_page.generate(),
-        "node-routes.md": route_pages.generate_node_page(),
-        "books-routes.md": route_pages.generate_books_page(),
-        "gateway-routes.md": route_pages.generate_gateway_page(),
+        **dict(route_pages.generate_files()),
         "settings.md": settings_page.generate(),
         "reason-codes.md": reason_page.generate(),
         "metrics.md": metrics_page.generate(),

@@ -45,6 +45,7 @@ ROUTES: Final = RouteTable()
     refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY),
     served_by_observer=False,
     is_streaming=True,
+    other_responses={204: "No payment arrived during the wait, or the service is a standby."},
     msgpack_request=(
         "msgpack {key_proof, reply: {batch, attestations, processed, deferred, failed}, poll_ms, "
         "term, is_standby}"

@@ -96,7 +96,13 @@ async def get_limits(request: web.Request) -> schemas.LimitsResponse:
     )
 
 
-@ROUTES.add("controls", "GET /v1/accounts/{account}/controls", READERS, is_signed_read=True)
+@ROUTES.add(
+    "controls",
+    "GET /v1/accounts/{account}/controls",
+    READERS,
+    wire_format="Record files",
+    is_signed_read=True,
+)
 @with_quorum_read
 async def get_controls(request: web.Request) -> web.Response:
     """Get the compliance control records of an account and its customer, with proofs. Only the
@@ -144,7 +150,11 @@ def _respond_with_signed_controls(
 
 
 @ROUTES.add(
-    "pending", "GET /v1/accounts/{account}/pending/{id}", ACCOUNT_READERS, is_signed_read=True
+    "pending",
+    "GET /v1/accounts/{account}/pending/{id}",
+    ACCOUNT_READERS,
+    wire_format="Record files",
+    is_signed_read=True,
 )
 @with_quorum_read
 async def get_pending_instruction(request: web.Request) -> web.Response:
@@ -171,6 +181,7 @@ async def get_pending_instruction(request: web.Request) -> web.Response:
     "deal",
     "GET /v1/accounts/{account}/deal",
     ACCOUNT_READERS,
+    wire_format="Record files",
     query={
         "request": f"The hash of the deal's name (32 bytes, hex). {NEEDED}",
         "counterparty": f"The other debtor's account (20 bytes, hex). {NEEDED}",

@@ -100,6 +100,7 @@ def with_quorum_read(
     "receipt",
     "GET /v1/receipts/{account}/{id}",
     READERS,
+    wire_format="Receipt file",
     query={
         "digest": "Return the receipt only if it is for this transaction digest (32 bytes, hex).",
         "body_id": (
@@ -290,6 +291,7 @@ async def _attach_receipts(
     "absence",
     "GET /v1/absences/{account}/{id}",
     READERS,
+    wire_format="Non-inclusion proofs",
     query={
         "digest": f"The transaction digest (32 bytes, hex). {NEEDED}",
         "valid_until_ms": f"The transaction's deadline, which is covered by the digest. {NEEDED}",

@@ -115,6 +115,7 @@ def _describe_account(
     "record",
     "GET /v1/records",
     ACCOUNT_READERS | OPERATORS,
+    wire_format="Record files",
     query={
         "name": (
             "The record name: `account/` followed by 40 hex digits, `asset/USD`, `rules`, "

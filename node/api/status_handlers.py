@@ -240,7 +240,7 @@ async def sign_level_readiness(request: web.Request) -> schemas.ReadyForLevelRes
     )
 
 
-@ROUTES.add("genesis", "GET /v1/genesis", ANYBODY_KNOWN)
+@ROUTES.add("genesis", "GET /v1/genesis", ANYBODY_KNOWN, wire_format="Genesis file")
 async def get_genesis(request: web.Request) -> web.Response:
     """Get the genesis document."""
     body = genesis_to_json(request.app[DEPENDENCIES].network.genesis)

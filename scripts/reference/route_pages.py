@@ -15,12 +15,15 @@ from reference.formatting import (
     escape,
     join_code_spans,
     render_bullets,
+    render_code_block,
     render_link,
     render_page,
     render_table,
     wrap,
 )
+from reference.json_examples import build_example, format_json, list_json_bodies
 from reference.source import field_docstrings
+from tallystick import __version__
 from tallystick.node.api import routes as node_api
 from tallystick.node.api.description import ABOUT as NODE_ABOUT
 from tallystick.server.http.openapi import build_openapi_document
@@ -32,8 +35,9 @@ Json = dict[str, Any]
 
 _CONVENTIONS: Final = """\
 The caller's access token needs at least one of the scopes that a route lists. See [Reason
-codes](reason-codes.md) for the meaning of each error code. The server also describes these routes
-in OpenAPI 3.1 format at `GET /openapi.json`.
+codes](reason-codes.md) for the meaning of each error code. The server publishes its
+[OpenAPI 3.1 document]({server}-openapi.json) at `GET /openapi.json`. The examples show the structure
+of each JSON body, with placeholder values and without most optional fields.
 
 Metrics identify each route by its route name. So does the `route_requests_per_s` setting of nodes
 and the books service."""
@@ -52,30 +56,29 @@ This page lists every HTTP route of the ISO 20022 gateway. The
 [ISO 20022 reference](iso20022.md) describes the messages."""
 
 
-def generate_node_page() -> str:
-    document = build_openapi_document(node_api.ROUTES, "", NODE_ABOUT)
-    observer_routes = frozenset(route.name for route in node_api.observer_routes())
-    return _render_routes_page("Node routes", _NODE, node_api.ROUTES, document, observer_routes)
+SERVERS: Final = {
+    "node": ("Node routes", _NODE, node_api.ROUTES, NODE_ABOUT),
+    "books": ("Books service routes", _BOOKS, books_api.ROUTES, books_api.ABOUT),
+    "gateway": (
+        "ISO 20022 gateway routes",
+        _GATEWAY,
+        gateway_api.list_routes(),
+        gateway_api.API_DESCRIPTION,
+    ),
+}
 
 
-def generate_books_page() -> str:
-    document = build_openapi_document(books_api.ROUTES, "", books_api.ABOUT)
-    return _render_routes_page("Books service routes", _BOOKS, books_api.ROUTES, document)
+def generate_files() -> Iterator[tuple[str, str]]:
+    """Yield the name and text of each server's page and OpenAPI document."""
+    for server, (_, _, routes, description) in SERVERS.items():
+        document = build_openapi_document(routes, __version__, description)
+        yield f"{server}-routes.md", _render_routes_page(server, document)
+        yield f"{server}-openapi.json", format_json(document, depth=3) + "\n"
 
 
-def generate_gateway_page() -> str:
-    routes = gateway_api.list_routes()
-    document = build_openapi_document(routes, "", gateway_api.API_DESCRIPTION)
-    return _render_routes_page("ISO 20022 gateway routes", _GATEWAY, routes, document)
-
-
-def _render_routes_page(
-    title: str,
-    introduction: str,
-    routes: Sequence[Route],
-    document: Json,
-    observer_routes: frozenset[str] = frozenset(),
-) -> str:
+def _render_routes_page(server: str, document: Json) -> str:
+    title, introduction, routes, _ = SERVERS[server]
+    observer_routes = {route.name for route in node_api.observer_routes() if server == "node"}
     rows = [
         (
             render_link(f"`{_route_heading(route)}`", _route_heading(route)),
@@ -86,12 +89,16 @@ def _render_routes_page(
     ]
     blocks = [
         introduction,
-        _CONVENTIONS,
+        _CONVENTIONS.format(server=server),
         "## Routes",
         render_table(("Route", "Summary", "Observer"), rows),
     ]
     for route in routes:
-        blocks += _render_route(route, document["paths"][route.path][route.method.lower()])
+        operation = document["paths"][route.path][route.method.lower()]
+        blocks += _render_route(route, operation)
+        for part, schema in list_json_bodies(operation).items():
+            if example := build_example(schema, document["components"]["schemas"]):
+                blocks += [f"Example {part}:", render_code_block(format_json(example), "json")]
     return render_page(title, *blocks, "## Schemas", *_render_schemas(routes))
 
 
@@ -108,9 +115,15 @@ def _render_route(route: Route, operation: Json) -> Iterator[str]:
     ]
     if route.request:
         details.append(f"**Request body:** {_model_link(route.request.__name__)}")
+    for media_type, text in route.raw_request.items():
+        details.append(f"**Request body:** `{media_type}`. {text}")
     models = [
         _model_link(model.__name__) for model in (route.response, route.short_response) if model
     ]
+    if section := route.wire_format:
+        models.append(
+            render_link(section.lstrip("0123456789. "), section).replace("(#", "(wire-formats.md#")
+        )
     details.append(
         f"**Response:** {' or '.join(models)}{', as ' * bool(models)}{join_code_spans(route.media_types)}"
     )
@@ -119,7 +132,7 @@ def _render_route(route: Route, operation: Json) -> Iterator[str]:
         (
             f"`{parameter['name']}`",
             parameter["in"],
-            escape(parameter.get("description", "")) or _describe_pattern(parameter),
+            escape(parameter["description"]) + _describe_pattern(parameter),
         )
         for parameter in operation["parameters"]
         if parameter["in"] != "header"
@@ -136,11 +149,11 @@ def _render_route(route: Route, operation: Json) -> Iterator[str]:
         for status, response in operation["responses"].items()
         if status != "200"
     ]
-    yield render_table(("Error status", "Codes"), errors)
+    yield render_table(("Other status", "Codes or meaning"), errors)
 
 
 def _describe_pattern(parameter: Json) -> str:
-    return f"Must match `{parameter['schema']['pattern']}`."
+    return f" Must match `{parameter['schema']['pattern']}`." if parameter["in"] == "path" else ""
 
 
 def _describe_scopes(route: Route) -> str:

@@ -28,6 +28,22 @@ REQUEST_ID: Final = {
 }
 _BODY_ERROR_CODES = {408: ["BAD_REQUEST"], 413: ["OVERSIZED"], 415: ["BAD_REQUEST"]}
 """Error codes, by status, that apply only to requests with a body."""
+_PATH_DESCRIPTIONS: Final = {
+    "account": "The account id.",
+    "address": "The Ethereum address of a key.",
+    "approval": "The approval's id, or a prefix of it.",
+    "bank": "The bank's participant number.",
+    "batch": "The id of the batch of approvals, or a prefix of it.",
+    "commitment": "The hash that identifies the payment request.",
+    "height": "The block height.",
+    "id": "The transaction id that the payer chose.",
+    "key": "The compressed public key.",
+    "number": "The number of the case or webhook.",
+    "payee": "The id of the entry in the payee directory.",
+    "place": "The ledger position, such as `48210-17`.",
+    "table": "The table to export.",
+    "uetr": "The payment's UETR.",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,9 +112,12 @@ def _build_operation(route: Route, description: ApiDescription) -> dict[str, Any
             },
         }
         operation["requestBody"] = {"required": True, "content": content}
-    elif route.msgpack_request:
-        schema = {"type": "string", "format": "binary", "description": route.msgpack_request}
-        operation["requestBody"] = {"required": True, "content": {_MSGPACK: {"schema": schema}}}
+    elif route.msgpack_request or route.raw_request:
+        content = {
+            media_type: {"schema": {"type": "string", "format": "binary", "description": text}}
+            for media_type, text in (route.raw_request or {_MSGPACK: route.msgpack_request}).items()
+        }
+        operation["requestBody"] = {"required": True, "content": content}
     return operation
 
 
@@ -108,6 +127,7 @@ def _build_parameters(route: Route, description: ApiDescription) -> list[dict[st
             "name": name,
             "in": "path",
             "required": True,
+            "description": _PATH_DESCRIPTIONS.get(name, ""),
             "schema": {"type": "string", "pattern": description.path[name]},
         }
         for name in re.findall(r"\{(\w+)\}", route.path)
@@ -137,6 +157,8 @@ def _build_responses(route: Route) -> dict[str, Any]:
         codes_by_status.setdefault(http_status_for(reason), []).append(reason.code)
     if route.request is not None:
         codes_by_status |= _BODY_ERROR_CODES
+    elif route.msgpack_request or route.raw_request:
+        codes_by_status |= {status: _BODY_ERROR_CODES[status] for status in (408, 413)}
     responses: dict[str, Any] = {"200": success}
     for status, reason_codes in sorted(codes_by_status.items()):
         responses[str(status)] = {
@@ -146,12 +168,18 @@ def _build_responses(route: Route) -> dict[str, Any]:
     if route.name == "readyz":
         responses["503"]["description"] = "Not ready, or UNAVAILABLE"
         responses["503"]["content"] |= success["content"]
-    return responses
+    for status, text in route.other_responses.items():
+        body = {"content": {route.media_types[0]: {"schema": {"type": "string"}}}}
+        responses[str(status)] = {"description": text, **(body if status >= 400 else {})}
+    return dict(sorted(responses.items()))
 
 
 def _build_success_schema(route: Route, media_type: str) -> dict[str, Any]:
     """Return the schema of a route's successful response for the media type `media_type`."""
     if media_type == "application/json":
+        if route.wire_format:
+            text = f'Specified under "{route.wire_format}" in the wire formats reference.'
+            return {"schema": {"type": "object", "description": text}}
         if route.response is None:
             return {"schema": {"type": "object"}}
         if route.short_response is None:

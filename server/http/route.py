@@ -83,6 +83,14 @@ class Route(Endpoint):
     """Describes the msgpack request body, or is empty if the route accepts only JSON."""
     msgpack_response: str = ""
     """Describes the msgpack response body, if `media_types` includes it."""
+    raw_request: Mapping[str, str] = field(default_factory=dict)
+    """The description of a request body without a model, by media type."""
+    wire_format: str = ""
+    """For a JSON response without a model, the section of the wire formats that specifies it."""
+    other_responses: Mapping[int, str] = field(default_factory=dict)
+    """The description of each other response that is not a problem document, by status. An error
+    has the route's first media type, and any other status has no body.
+    """
 
     def permits(self, scopes: frozenset[Scope]) -> bool:
         """Return whether a principal with `scopes` may use the route."""

@@ -27,6 +27,13 @@ class Problem(BaseModel):
     """The request id, as in the X-Request-Id header and the server's log."""
 
 
+class Readiness(BaseModel):
+    """Whether the service is ready. If it is not, `missing` lists the reasons."""
+
+    ready: bool
+    missing: list[str]
+
+
 class HealthResponse(BaseModel):
     """The response to a successful liveness check."""
 

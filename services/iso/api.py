@@ -40,6 +40,7 @@ from tallystick.server.http.middleware import PRINCIPAL, MiddlewareDependencies,
 from tallystick.server.http.openapi import OPENAPI, ApiDescription, defer_document
 from tallystick.server.http.readiness import READINESS_QUERY, build_readiness_response, run_check
 from tallystick.server.http.route import Handler, Route, RouteTable
+from tallystick.server.http.schemas import Readiness
 from tallystick.server.http.version import installed_version
 from tallystick.services.db.connections import Database
 from tallystick.services.db.leases import read_clock_ms
@@ -173,6 +174,11 @@ def _grant_implied_scope(
     frozenset({Scope.GATEWAY}),
     media_types=(XML, MULTIPART),
     refusals=(RejectReason.BAD_REQUEST, RejectReason.OVERSIZED, RejectReason.NOT_READY),
+    raw_request={XML: "One or more ISO 20022 messages, up to 4 MiB."},
+    other_responses={
+        204: "The messages need no response, and the client prefers `multipart/mixed`.",
+        422: "No message was executed. An admi.002 or pain.002 names the cause.",
+    },
 )
 async def _submit_messages(request: web.Request) -> web.Response:
     """Submit ISO 20022 messages. The gateway waits a few seconds and then responds with the current
@@ -301,13 +307,29 @@ def _authorize_caller(request: web.Request) -> GatewayApiDependencies:
     return request.app[GATEWAY_PARTS]
 
 
-@ROUTES.add("iso_passed", f"POST {PATH}", None, media_types=("application/octet-stream",))
+@ROUTES.add(
+    "iso_passed",
+    f"POST {PATH}",
+    None,
+    media_types=("application/octet-stream",),
+    raw_request={"application/octet-stream": "An envelope, as specified in the wire formats."},
+    refusals=(
+        RejectReason.MALFORMED,
+        RejectReason.BAD_FIELD,
+        RejectReason.BAD_KEY,
+        RejectReason.BAD_SIGNATURE,
+        RejectReason.WRONG_CHAIN,
+        RejectReason.OVERSIZED,
+        RejectReason.NOT_FOUND,
+        RejectReason.NOT_READY,
+    ),
+)
 async def _receive_from_gateway(request: web.Request) -> web.StreamResponse:
     """Receive encrypted payment messages from another bank's gateway."""
     return await request.app[FORWARDED_HANDLER](request)
 
 
-@ROUTES.add("readyz", "GET /readyz", None, query=READINESS_QUERY)
+@ROUTES.add("readyz", "GET /readyz", None, query=READINESS_QUERY, response=Readiness)
 async def _get_readyz(request: web.Request) -> web.Response:
     """Readiness check. Returns 200 while messages are being processed, otherwise 503."""
     return build_readiness_response(request, *await _check_readiness(request.app[GATEWAY_PARTS]))

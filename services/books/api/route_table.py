@@ -59,6 +59,8 @@ class BooksRouteTable(RouteTable):
         response_type = fields.get("response")
         if response_type is not None and not issubclass(response_type, BaseModel):
             fields["response"] = derive_model(response_type)
+        if self._has_etags and response_type is not None and fields["method"] == "GET":
+            fields["other_responses"] = {304: "The result still has the ETag in `If-None-Match`."}
         route = Route(**fields)
         checks_query = checks_query and "query" in fields
         checks_shard = route.scopes is not None and shard is not ShardScope.NETWORK

@@ -210,7 +210,7 @@ async def list_clients(request: web.Request) -> web.Response:
     return model_response(clients)
 
 
-@ROUTES.add("genesis", "GET /v1/genesis", _ANY_AUTHENTICATED)
+@ROUTES.add("genesis", "GET /v1/genesis", _ANY_AUTHENTICATED, wire_format="Genesis file")
 async def get_genesis(request: web.Request) -> web.Response:
     """Get the network's genesis document."""
     body = genesis_to_json(request.app[BOOKS].books.genesis)

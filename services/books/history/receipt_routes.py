@@ -34,7 +34,7 @@ from tallystick.services.books.queries.receipt_redaction import fetch_visible_re
 ROUTES: Final = BooksRouteTable(refusals=ACCOUNT_REFUSALS, query=MIN_HEIGHT_PARAM)
 
 
-@ROUTES.add("receipt", "GET /v1/receipts/{account}/{id}", READERS)
+@ROUTES.add("receipt", "GET /v1/receipts/{account}/{id}", READERS, wire_format="Receipt file")
 async def get_receipt_by_id(request: web.Request) -> web.Response:
     """Get the receipt for a payment of any age. The receipt is the same file that a node returns,
     and it can be verified offline.
@@ -48,6 +48,7 @@ async def get_receipt_by_id(request: web.Request) -> web.Response:
     "receipt_at",
     "GET /v1/receipts/{place}",
     READERS,
+    wire_format="Receipt file",
     refusals=LOOKUP_REFUSALS,
     shard=ShardScope.TRANSACTION,
 )

@@ -56,6 +56,7 @@ PROOF_LIMITER: web.AppKey[ConcurrencyLimit] = web.AppKey("proving", ConcurrencyL
     "proven_statement",
     "GET /v1/accounts/{account}/statement/proven",
     INSTITUTIONS,
+    wire_format="Proven statements",
     refusals=(*ACCOUNT_REFUSALS, RejectReason.OVERSIZED),
 )
 async def get_proven_statement(request: web.Request) -> web.Response:
