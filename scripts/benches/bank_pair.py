@@ -42,7 +42,7 @@ class BankPair:
     payers: Sequence[GatewayAddress]
     """The paying bank's gateways."""
     payee: GatewayAddress
-    creditors: Sequence[str]
+    names: Iterator[str]
     """Names that resemble the listed ones, but are no hits."""
     pids: Mapping[str, int]
     """Every server process, under a name such as `bank-a gateway`."""
@@ -57,7 +57,7 @@ def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[Ban
         _run_databases(BANKS if options.postgres else ()) as (urls, database_pids),
         screened_network.run_validators(folder, options.members, options.confidential) as network,
     ):
-        creditors = screened_network.write_sanctions_list(folder, options.names, options.creditors)
+        names = screened_network.write_sanctions_list(folder, options.names)
         banks = _start_minimal_banks(network, urls)
 
         def fetch_balance() -> int:
@@ -74,7 +74,7 @@ def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[Ban
         yield BankPair(
             [payer, *others],
             payee,
-            creditors,
+            names,
             network.pids | database_pids,
             lambda: list(map(BenchBank.wait_for_fraud_service, banks)),
             fetch_balance,
@@ -134,7 +134,7 @@ def _start_minimal_banks(network: LocalNetwork, urls: Mapping[str, str]) -> list
 def run_production_banks(folder: Path, options: argparse.Namespace) -> Iterator[BankPair]:
     """Run the production network, and wait until its validators have pruned."""
     folder.mkdir()
-    creditors = screened_network.write_sanctions_list(folder, options.names, options.creditors)
+    names = screened_network.write_sanctions_list(folder, options.names)
     network = ProductionNetwork(
         Consortium(folder), options.confidential, validity_s=PRUNING_VALIDITY_S
     )
@@ -159,7 +159,7 @@ def run_production_banks(folder: Path, options: argparse.Namespace) -> Iterator[
             for bank in network.banks
         )
         pids, fetch_balance = _list_processes(network), network.bank_b.fetch_balance_minor
-        yield BankPair([payer], payee, creditors, pids, wait_for_fraud_services, fetch_balance)
+        yield BankPair([payer], payee, names, pids, wait_for_fraud_services, fetch_balance)
     finally:
         network.stop()
 

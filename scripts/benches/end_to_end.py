@@ -6,10 +6,16 @@ delivered its message. The plain rate is that of signed payments, one per reques
 network of the same kind without the banks' services. It is the mean of one measurement before the
 banks run and one after, because a shared machine's speed drifts.
 
+Every payment has a UETR, a TxId, addresses, a remittance text, and two names that neither bank has
+seen. With --known-parties, one debtor pays the creditors of the warm-up, without a TxId or a text.
+
+CPU time is measured at full load, and at two payments a second, where each is a batch of its own.
+
 With --production, the banks are those of the production network: set up with `bank setup`, the
 payee on PostgreSQL and SoftHSM, and on validators that have pruned, which takes three minutes.
 
-With --postgres N, both banks use PostgreSQL, and the payer has N gateways.
+With --postgres N, both banks use PostgreSQL, and the payer has N gateways. Its hub uses the first,
+or with --spread each in turn.
 
 With --overload, the hub then posts five times the measured rate, and does not retry after a 429.
 
@@ -25,7 +31,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Coroutine
 from functools import partial
-from itertools import cycle
+from itertools import cycle, islice, starmap
 from pathlib import Path
 from statistics import fmean
 from typing import Any, TypeVar
@@ -36,8 +42,9 @@ from rich.table import Table
 
 from benches import screened_network
 from benches.bank_pair import BankPair, run_minimal_banks, run_production_banks
+from benches.iso import build_transfer_xml
 from benches.measurement import percentile, run_concurrently, run_load
-from benches.payment_hubs import PaymentHubs, open_session
+from benches.payment_hubs import PaymentHubs, generate_new_payments, open_session
 from benches.runner import BenchParser, build_run_table, log_progress, run_and_report
 from benches.screened_network import BANKS
 from benches.settlement import SINGLE_CONNECTIONS, throughput
@@ -53,12 +60,14 @@ AMOUNT_MINOR = 125
 """The amount of each message that `build_transfer_xml` returns."""
 MEMORY_STEPS = 10
 OVERLOAD = 5
+SINGLE_BATCHES_PER_S = 2
 SAMPLING = {"OTEL_TRACES_SAMPLER": "parentbased_traceidratio", "OTEL_TRACES_SAMPLER_ARG": "0.01"}
 SHARING = {"TALLYSTICK_TRACE_BANKS": "*", "TALLYSTICK_TRACE_VALIDATORS": "*"}
 
 
 async def measure_rate(hubs: PaymentHubs, channel: str, count: int, in_flight: int) -> float:
     """Make `count` payments, `in_flight` at a time, and return the payments per second."""
+    hubs.prepare_messages(count)
     started_s = time.monotonic()
     await run_concurrently(lambda *_: hubs.pay(channel), count, in_flight)
     return count / (time.monotonic() - started_s)
@@ -77,6 +86,7 @@ async def send_at_rate(
 
 async def measure_overload(hubs: PaymentHubs, capacity: float, seconds: float) -> dict[str, float]:
     """Offer several times `capacity`. Return the share refused, and the rate ÷ `capacity`."""
+    hubs.prepare_messages(int(OVERLOAD * capacity * seconds) + 1)
     started_s = time.monotonic()
     results = await send_at_rate(hubs.offer, OVERLOAD * capacity, seconds)
     per_s = sum(results) / (time.monotonic() - started_s)
@@ -91,6 +101,18 @@ async def measure_idle_percent(banks: BankPair, seconds: float) -> float:
     return round(100 * (sum(screened_network.read_cpu_s(pids).values()) - before_s) / seconds, 1)
 
 
+async def measure_batch_cpu_ms(
+    hubs: PaymentHubs, banks: BankPair, channel: str, seconds: int
+) -> dict[str, float]:
+    """Return each process's CPU time per batch of one payment, including its idle work."""
+    hubs.prepare_messages(count := SINGLE_BATCHES_PER_S * seconds)
+    before_s = screened_network.read_cpu_s(banks.pids)
+    for _ in range(count):
+        await asyncio.gather(hubs.pay(channel), asyncio.sleep(1 / SINGLE_BATCHES_PER_S))
+    await hubs.wait_for_all_files()
+    return screened_network.compute_cpu_ms(banks.pids, before_s, count)
+
+
 async def measure_channels(
     hubs: PaymentHubs, banks: BankPair, options: argparse.Namespace
 ) -> dict[str, Any]:
@@ -101,30 +123,37 @@ async def measure_channels(
         await asyncio.to_thread(banks.wait_for_fraud_services)
 
     results: dict[str, Any] = {}
-    for channel in CHANNELS:
+    for channel in options.channels:
         log_progress(f"{options.payments:,} payments by {channel}")
         if channel == "http":
-            await hubs.open_connections()
+            await hubs.open_connections(min(options.in_flight, options.payments))
         await measure_rate(hubs, channel, options.creditors, options.in_flight)  # warm-up
         await wait_until_idle()
+        hubs.prepare_messages(options.payments)
         cpu_before_s = screened_network.read_cpu_s(banks.pids)
         per_s = await measure_rate(hubs, channel, options.payments, options.in_flight)
         await wait_until_idle()
         cpu_ms = screened_network.compute_cpu_ms(banks.pids, cpu_before_s, options.payments)
-        latencies_ms = await send_at_rate(partial(hubs.pay, channel), options.rate, options.seconds)
+        rate = options.rate or max(1, round(per_s / 2))
+        hubs.prepare_messages(rate * options.seconds)
+        latencies_ms = await send_at_rate(partial(hubs.pay, channel), rate, options.seconds)
         await wait_until_idle()
+        batch_cpu_ms = await measure_batch_cpu_ms(hubs, banks, channel, options.seconds)
         results[channel] = {
             "per_s": round(per_s, 1),
+            "rate": rate,
             "p50_ms": round(percentile(latencies_ms, 50)),
             "p99_ms": round(percentile(latencies_ms, 99)),
             "connection_errors": hubs.connection_errors,
             "cpu_ms": cpu_ms,
             "total_cpu_ms": round(sum(cpu_ms.values()), 2),
+            "batch_cpu_ms": batch_cpu_ms,
+            "total_batch_cpu_ms": round(sum(batch_cpu_ms.values()), 1),
             "idle_percent": await measure_idle_percent(banks, options.seconds / 2),
         }
-    if options.overload:
-        results["http"]["overload"] = await measure_overload(hubs, per_s, options.seconds)
-        await wait_until_idle()
+        if options.overload and channel == "http":
+            results[channel]["overload"] = await measure_overload(hubs, per_s, options.seconds)
+            await wait_until_idle()
     return results
 
 
@@ -133,7 +162,7 @@ async def measure_memory(
 ) -> dict[str, Any]:
     """Return each gateway's private memory in MB after every round. The channels take turns."""
     memory_mb: dict[str, list[int]] = {f"{bank} gateway": [] for bank in BANKS}
-    await hubs.open_connections()
+    await hubs.open_connections(min(options.in_flight, options.payments))
     for step in range(1, MEMORY_STEPS + 1):
         for channel in CHANNELS:
             await measure_rate(hubs, channel, options.payments // 2, options.in_flight)
@@ -147,8 +176,12 @@ async def measure_memory(
 async def drive_hubs(banks: BankPair, options: argparse.Namespace) -> tuple[dict[str, Any], int]:
     """Run the measurement that the options select. Return it and the number of payments."""
     measure = measure_memory if options.memory else measure_channels
+    messages = generate_new_payments(banks.names)
+    if options.known_parties:
+        creditors = enumerate(islice(banks.names, options.creditors))
+        messages = starmap(build_transfer_xml, cycle(creditors))
     async with open_session(banks.payers[0]) as session:
-        hubs = PaymentHubs(banks.payers, banks.payee, session, banks.creditors)
+        hubs = PaymentHubs(banks.payers, banks.payee, session, messages, options.spread)
         consumer = asyncio.create_task(hubs.consume_folders(options.timeout))
         measurement = asyncio.create_task(measure(hubs, banks, options))
         finished, unfinished = await asyncio.wait(
@@ -230,18 +263,20 @@ def build_table(result: dict[str, Any]) -> Table:
     rows = {
         "payments/s": "{per_s}",
         f"÷ plain rate of {result['plain_per_s']:,.0f}/s": "{ratio}",
-        f"p50 / p99 at {result['rate']}/s, ms": "{p50_ms} / {p99_ms}",
+        "p50 / p99, ms": "{p50_ms} / {p99_ms} at {rate}/s",
         "connection errors": "{connection_errors}",
         "one idle bank, % of a core": "{idle_percent}",
-        "CPU ms per payment": "{total_cpu_ms}",
+        "CPU ms per payment / per batch of one": "{total_cpu_ms} / {total_batch_cpu_ms}",
     }
-    runs = {"by folder": result["channels"]["folder"], "over HTTP": result["channels"]["http"]}
-    rows |= screened_network.list_cpu_rows(runs["by folder"])
+    runs = result["channels"]
+    for name in next(iter(runs.values()))["cpu_ms"]:
+        rows[f"  {name}"] = f"{{cpu_ms[{name}]:.2f}} / {{batch_cpu_ms[{name}]:.1f}}"
     kind += " production" * result["production"]
     table = build_run_table(f"Single pacs.008 on {kind} network", runs, rows)
-    if overload := runs["over HTTP"].get("overload"):
-        table.add_row("overload: rate ÷ capacity", "", str(overload["ratio"]))
-        table.add_row("overload: share refused", "", str(overload["refused"]))
+    if overload := runs.get("http", {}).get("overload"):
+        for label, key in (("rate ÷ capacity", "ratio"), ("share refused", "refused")):
+            cells = (str(overload[key]) if channel == "http" else "" for channel in runs)
+            table.add_row(f"overload: {label}", *cells)
     return table
 
 
@@ -250,15 +285,18 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_number("--payments", 5_000, "payments per channel, or per round of --memory", 1)
     parser.add_number("--in-flight", 2_000, "payments that are incomplete at one time", 1)
     parser.add_number("--seconds", 10, "duration of each latency measurement and the plain rate", 1)
-    parser.add_number("--rate", 50, "payments per second while latency is measured", 1)
-    parser.add_number("--names", 40_000, "names on the sanctions list")
-    parser.add_number("--creditors", 1_000, "distinct creditors", 1)
+    parser.add_number("--rate", 50, "payments/s for the latency, or 0 for half the measured rate")
+    parser.add_number("--names", 25_000, "names on the sanctions list")
+    parser.add_number("--creditors", 1_000, "creditors that the warm-up pays", 1)
+    parser.add_flag("--known-parties", "pay only the creditors of the warm-up")
+    parser.add_argument("--channels", nargs="+", choices=CHANNELS, default=CHANNELS)
     parser.add_number("--members", 4, "validators", 1)
     parser.add_number("--timeout", 120, "seconds without progress after which a payment is lost")
     parser.add_flag("--confidential", "use operators and feed books")
     parser.add_flag("--production", "run the banks as the reference deployment")
     parser.add_number("--postgres", 0, "use PostgreSQL, with this many gateways at the payer")
-    parser.add_flag("--overload", "also offer five times the measured rate")
+    parser.add_flag("--spread", "send to all of the payer's gateways in turn")
+    parser.add_flag("--overload", "also post five times the measured rate over HTTP")
     parser.add_flag("--memory", "measure the gateways' memory over ten rounds instead")
     parser.add_number("--tracing", 0, "measure the cost of tracing instead, in this many pairs")
     options = parser.parse_args(words)

@@ -3,8 +3,10 @@
 import asyncio
 import re
 import time
-from collections.abc import Sequence
-from itertools import chain, cycle
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import chain, cycle, islice
 from pathlib import Path
 from typing import NamedTuple
 
@@ -47,18 +49,37 @@ def open_session(gateway: GatewayAddress) -> aiohttp.ClientSession:
     )
 
 
+def generate_new_payments(names: Iterator[str]) -> Iterator[str]:
+    """Yield pacs.008 messages, each with a TxId, a remittance text and two new parties."""
+    for number, (debtor, creditor) in enumerate(zip(names, names, strict=False)):
+        account = f"37040044{number:010}"
+        iban = f"DE{98 - int(f'{account}131400') % 97:02}{account}"
+        remittance = f"<RmtInf><Ustrd>Invoice {number} of 24 December</Ustrd></RmtInf>"
+        yield (
+            build_transfer_xml(number, creditor)
+            .replace("<UETR>", f"<TxId>T-{number}</TxId><UETR>")
+            .replace("<Nm>Company<", f"<Nm>{debtor}<")
+            .replace("DE89370400440532013000", iban)
+            .replace("<TwnNm>", f"<StrtNm>Station Road {number}</StrtNm><TwnNm>")
+            .replace("</CdtrAcct>", f"</CdtrAcct>{remittance}")
+        )
+
+
 class PaymentHubs:
-    """Sends messages to the payer's gateways in turn, and consumes both banks' folders."""
+    """Sends messages to the payer's first gateway, or with `spread` to each in turn, and consumes
+    both banks' folders.
+    """
 
     def __init__(
         self,
         payers: Sequence[GatewayAddress],
         payee: GatewayAddress,
         session: aiohttp.ClientSession,
-        creditors: Sequence[str],
+        messages: Iterator[str],
+        spread: bool = False,
     ) -> None:
-        self._payers, self._session = cycle(payers), session
-        self._creditors = cycle(enumerate(creditors))
+        self._payers, self._session = cycle(payers if spread else payers[:1]), session
+        self._messages, self._prepared = messages, deque[str]()
         self._folders = {
             STATUS: [payer.folder / "out" for payer in payers],
             MESSAGE: [payee.folder / "received"],
@@ -71,16 +92,21 @@ class PaymentHubs:
         self.sent = 0
         self.connection_errors = 0
 
-    async def open_connections(self) -> None:
+    def prepare_messages(self, count: int) -> None:
+        """Generate the next `count` messages, so that a measurement does not include that work."""
+        self._prepared.extend(islice(self._messages, max(0, count - len(self._prepared))))
+
+    async def open_connections(self, in_flight: int) -> None:
         """Fill the connection pool while the gateway is idle, as the plain rate's client does."""
 
         async def open_connection() -> None:
-            async with self._session.get(f"{next(self._payers).url}/healthz") as response:
-                response.raise_for_status()
-                await response.read()
+            with suppress(aiohttp.ClientConnectionError):  # a payment will open another
+                async with self._session.get(f"{next(self._payers).url}/healthz") as response:
+                    response.raise_for_status()
+                    await response.read()
 
         # The pool grows in steps, because hundreds of concurrent TLS handshakes can time out.
-        for count in reversed(range(REQUESTS_PER_PRINCIPAL_MAX, 0, -64)):
+        for count in reversed(range(min(in_flight, REQUESTS_PER_PRINCIPAL_MAX), 0, -64)):
             await asyncio.gather(*(open_connection() for _ in range(count)))
 
     async def pay(self, channel: str) -> float:
@@ -111,7 +137,7 @@ class PaymentHubs:
 
     def _prepare_payment(self) -> tuple[bytes, str, dict[str, asyncio.Future[None]]]:
         """Return a new message, its UETR, and the files that are expected for it."""
-        message = build_transfer_xml(*next(self._creditors)).encode()
+        message = self._prepared.popleft().encode()
         uetr = _UETR.findall(message)[0].decode()
         files = {kind: asyncio.Future[None]() for kind in self._folders}
         self._expected |= {(kind, uetr): file for kind, file in files.items()}

@@ -61,7 +61,8 @@ def start_screening(
 ) -> None:
     """Name the bank's payers, give `listed` a name from the list, and start the fraud service."""
     network = bank.gateway.network
-    names = screened_network.write_sanctions_list(network.folder, names_count, len(payers))
+    unlisted_names = screened_network.write_sanctions_list(network.folder, names_count)
+    names = [next(unlisted_names) for _ in payers]
     with (network.folder / LIST_FILE).open() as file:
         names.append(next(csv.DictReader(file))["name"])
     accounts = [*(payer.account for payer in payers), listed]

@@ -29,6 +29,7 @@ from tallystick.services.books.app.bootstrap import BooksPlan, create_books_fold
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.name_index import NameIndex
 from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD
+from tallystick.services.iso.config import IsoConfig
 from tallystick.wallet.keys.signers import LocalSigner
 
 BANKS = ("bank-a", "bank-b")
@@ -66,14 +67,21 @@ def run_validators(folder: Path, members: int, confidential: bool) -> Iterator[L
         yield network
 
 
-def write_sanctions_list(folder: Path, listed: int, unlisted: int) -> list[str]:
-    """Write a list of invented names, and return up to `unlisted` similar ones that are no hits."""
-    names = generate_names(listed + 2 * unlisted, random.Random(1))
-    entries = [ListEntry(str(id_), "person", name) for id_, name in enumerate(names[:listed])]
+def write_sanctions_list(folder: Path, listed: int) -> Iterator[str]:
+    """Write a list of invented names. Return distinct names of the same words that are no hits."""
+    names = map(str.title, generate_names(max(listed, 1_000), random.Random(1)))
+    entries = [ListEntry(str(id_), "person", next(names)) for id_ in range(listed)]
     rows = (f"{entry.id},Person,{entry.name},\n" for entry in entries)
     (folder / LIST_FILE).write_text("id,schema,name,aliases\n" + "".join(rows))
-    index = NameIndex({"invented": entries})
-    return [name for name in names[listed:] if not index.search(name, DEFAULT_THRESHOLD)][:unlisted]
+    return _exclude_hits(names, entries)
+
+
+def _exclude_hits(names: Iterator[str], entries: list[ListEntry]) -> Iterator[str]:
+    index, seen_names = NameIndex({"invented": entries}), set()
+    for name in names:
+        if name not in seen_names and not index.search(name, DEFAULT_THRESHOLD):
+            seen_names.add(name)
+            yield name
 
 
 @dataclass(slots=True)
@@ -88,6 +96,8 @@ class BenchBank:
         """Write the bank's settings, and start its books service."""
         gateway = LocalGateway(network, name, books_template=network.folder / BANK_BOOKS / name)
         gateway.create_config(database)
+        if hasattr(IsoConfig, "payment_id"):  # an earlier release may be the baseline
+            gateway.config.write_text('payment_id = "uetr"\n' + gateway.config.read_text())
         bank = cls(gateway)
         bank.launch("books", "books", gateway.books)
         return bank

@@ -10,8 +10,9 @@ import json
 import random
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import accumulate, islice
 from pathlib import Path
 from statistics import mean, median, quantiles
 from typing import Any
@@ -31,17 +32,19 @@ BASELINE_THRESHOLD = 87
 """WRatio gives 85.5 to any two names that share a word, so a usable threshold is above that."""
 
 
-def generate_names(count: int, rng: random.Random) -> list[str]:
-    """Return names of two to four words, of which a few are frequent, as in real lists."""
+def generate_names(count: int, rng: random.Random) -> Iterator[str]:
+    """Yield names of two to four words without end, from the vocabulary of a list of `count` names.
+    A few words are frequent, as in real lists.
+    """
     words = [
         "".join(
             rng.choice("bdfghklmnprstvz") + rng.choice("aeiou") for _ in range(rng.randint(2, 4))
         )
         for _ in range(2 * count)
     ]
-    weights = [1 / (rank + 20) for rank in range(len(words))]
-    sampled_words = iter(rng.choices(words, weights, k=4 * count))
-    return [" ".join(next(sampled_words) for _ in range(rng.randint(2, 4))) for _ in range(count)]
+    weights = list(accumulate(1 / (rank + 20) for rank in range(len(words))))
+    while True:
+        yield " ".join(rng.choices(words, cum_weights=weights, k=rng.randint(2, 4)))
 
 
 def misspell(name: str, rng: random.Random) -> str:
@@ -58,7 +61,7 @@ def run_benchmark(_: Path, options: argparse.Namespace) -> dict[str, Any]:
     files = {"ofac-sdn": options.ofac, "ofac-consolidated": options.ofac, "un": options.un}
     lists = {name: READERS[name](path).entries for name, path in files.items() if path}
     if not lists:
-        names = enumerate(generate_names(options.names, rng))
+        names = enumerate(islice(generate_names(options.names, rng), options.names))
         lists["invented"] = tuple(ListEntry(str(id_), "person", name) for id_, name in names)
     entries = [entry for list_entries in lists.values() for entry in list_entries]
     folded_names = [name.casefold() for entry in entries for name in (entry.name, *entry.aliases)]
@@ -75,9 +78,8 @@ def run_benchmark(_: Path, options: argparse.Namespace) -> dict[str, Any]:
     }
     times: dict[str, list[float]] = {name: [] for name in matchers}
     hit_counts = dict.fromkeys(matchers, 0)
-    for number, query in enumerate(
-        [*misspelled_names, *generate_names(len(misspelled_names), rng)]
-    ):
+    invented_names = islice(generate_names(options.queries, rng), len(misspelled_names))
+    for number, query in enumerate([*misspelled_names, *invented_names]):
         for name, matcher in matchers.items():
             started_s = time.process_time()
             hit_counts[name] += bool(matcher(query)) and number < len(misspelled_names)

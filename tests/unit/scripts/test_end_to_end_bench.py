@@ -1,11 +1,14 @@
 """Tests that the end-to-end benchmark runs, and that it fails unless each payment arrives once."""
 
 import asyncio
+import re
+from itertools import islice
 
 import pytest
 
 from benches import end_to_end
-from benches.payment_hubs import GatewayAddress, PaymentHubs
+from benches.payment_hubs import GatewayAddress, PaymentHubs, generate_new_payments
+from benches.screened_network import write_sanctions_list
 from localnet.network import ScriptError
 
 
@@ -21,7 +24,8 @@ async def test_lost_declined_or_duplicated_payment_fails_the_run(tmp_path, statu
     gateway = GatewayAddress(tmp_path, 0, tmp_path, "")
     for name in ("in", "out", "received", "booked"):
         (tmp_path / name).mkdir(parents=True)
-    hubs = PaymentHubs([gateway], gateway, None, ["Creditor"])
+    hubs = PaymentHubs([gateway], gateway, None, generate_new_payments(iter("AB")))
+    hubs.prepare_messages(1)
     payment = asyncio.create_task(hubs.pay("folder"))
     await asyncio.sleep(0)
     (message,) = (tmp_path / "in").iterdir()
@@ -45,3 +49,13 @@ def test_small_run_measures_both_channels(tmp_path):
         assert run["p99_ms"] >= run["p50_ms"] > 0
         assert {"bank-a gateway", "bank-b books", "bank-b fraud"} < run["cpu_ms"].keys()
         assert run["idle_percent"] >= 0
+        assert run["batch_cpu_ms"]["bank-a gateway"] > 0
+        run["ratio"] = 1
+    result = {"channels": channels, "confidential": False, "production": False, "plain_per_s": 1}
+    assert len(end_to_end.build_table(result).columns) == 3
+
+
+def test_no_name_or_identifier_of_the_workload_repeats(tmp_path):
+    messages = "".join(islice(generate_new_payments(write_sanctions_list(tmp_path, 50)), 100))
+    for tag, count in {"Nm": 200, "TxId": 100, "UETR": 100, "IBAN": 100}.items():
+        assert len(set(re.findall(f"<{tag}>(.*?)<", messages))) == count
