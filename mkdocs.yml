@@ -65,6 +65,7 @@ nav:
       - guides/webhooks.md
       - guides/history-and-statements.md
       - guides/iso20022-gateway.md
+      - guides/instant-payments.md
       - guides/delivery-versus-payment.md
       - guides/payment-files.md
       - guides/kafka.md

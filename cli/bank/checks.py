@@ -17,6 +17,7 @@ import msgspec
 
 from tallystick.cli.bank.backup import check_last_backup
 from tallystick.cli.bank.instances import is_local
+from tallystick.cli.bank.instant_checks import check_instant_payments
 from tallystick.cli.bank.layout import (
     FRAUD_TOKEN,
     GATEWAY_TOKEN,
@@ -129,6 +130,7 @@ class BankChecks:
             ("backup", (RESTORE,), self.check_backup),
             ("files", (), self.check_files),
             ("time zone", (), self.check_time_zone),
+            ("instant", (), self.check_instant),
             ("machine", (), self.check_machine),
         )
         results: list[Result] = []
@@ -381,6 +383,14 @@ class BankChecks:
                 "local midnight is refused as future-dated."
             )
             yield (), warning_finding("time zone", message, remedy)
+
+    def check_instant(self) -> Iterator[Result]:
+        async def read_findings(books: Books) -> list[Finding]:
+            return await books.run_query(check_instant_payments, self._settings)
+
+        if self._gateway.instant:
+            findings = query_books(load_fraud(self._folder.fraud_config), read_findings)
+            yield from (((), finding) for finding in findings)
 
     def check_machine(self) -> Iterator[Result]:
         """Report `doctor`'s problems as warnings, because the bank still works with them."""

@@ -119,6 +119,7 @@ def _build_gateway_settings(
         "group_entries_from": settings.group_entries_from and str(settings.group_entries_from),
         "group_entries_until": settings.group_entries_until and str(settings.group_entries_until),
         "payment_id": settings.payment_id or None,
+        "instant": settings.instant or None,
         "may_wait": True,
         "hold_back_hits": True,
         "request_approval": True,

@@ -185,6 +185,8 @@ class BankSettings:
     """Whether your payment hub gives every pacs.008 and pacs.009 a UETR (`uetr`), or none (`txid`).
     The default, `any`, accepts both and is slower. New files set `uetr`.
     """
+    instant: bool = False
+    """Whether your bank sends and receives instant payments. Your hub must answer offers."""
 
     @property
     def account_signers(self) -> dict[str, str]:

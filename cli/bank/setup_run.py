@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from tallystick.cli.bank import access_setup, service_settings, store_setup, token_renewal
 from tallystick.cli.bank.counterparties import Counterparties, OwnFile
+from tallystick.cli.bank.instant_checks import SANCTIONS_WARNING
 from tallystick.cli.bank.layout import BankFolder
 from tallystick.cli.bank.ledger_plan import LedgerPlan, list_roles, plan_ledger
 from tallystick.cli.bank.monitoring_setup import share_rules
@@ -125,6 +126,8 @@ async def _check_network(context: SetupContext) -> list[str]:
             f"Until protocol level {SIGNERS_LEVEL}, every approver and treasurer can pay alone, and "
             "one reviewer can lift a block. Repeat this command after the upgrade."
         )
+    if context.settings.instant:
+        context.warn(SANCTIONS_WARNING)
     is_remote = any(not _LOOPBACK.search(node.url) for node in wallet.network.endpoints)
     if is_remote and _LOOPBACK.search(f"//{context.settings.gateway}"):
         context.warn("`gateway` is a loopback address, which other machines cannot reach.")

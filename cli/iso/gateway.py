@@ -213,6 +213,9 @@ def prove_message(
     payment: Annotated[str, typer.Argument(help="The payment's id: 64 hex digits or a UETR.")],
     out: Annotated[Path, typer.Option("--out", "-o", help="Output file.")],
     as_json: Json = False,
+    rejection: Annotated[
+        bool, typer.Option("--rejection", help="Prove instead that your own payment was rejected.")
+    ] = False,
 ) -> None:
     """Write a proof that links a settled payment to its ISO 20022 message. The payer's bank or the
     payee's bank can create the proof, and a third party can check it offline with `tallystick
@@ -220,12 +223,15 @@ def prove_message(
 
     The proof file contains the whole message, including names and accounts.
     """
-
-    _run_with_gateway(config, lambda admin: admin.write_message_proof(payment, out))
+    if rejection:
+        _run_with_gateway(config, lambda admin: admin.write_rejection_proof(payment, out))
+    else:
+        _run_with_gateway(config, lambda admin: admin.write_message_proof(payment, out))
+    subject = "rejection" if rejection else "message"
     print_result(
         as_json,
         {"file": str(out)},
-        f"Wrote the proof of this payment's message to {out}. Verify it with: tallystick "
+        f"Wrote the proof of this payment's {subject} to {out}. Verify it with: tallystick "
         f"receipt verify {out}",
     )
 

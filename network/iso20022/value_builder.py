@@ -171,6 +171,8 @@ def _build_requested_payment(payment: Element, message: Element) -> values.Asked
         original if has_agent else replace(original, debtor_agent=instructing),
         instructing,
         find_payment_agent(payment, message, "InstdAgt"),
+        payment.find_text("AccptncDtTm"),
+        build_agent(payment.find("OrgnlTxRef/CdtrAgt")),
     )
 
 

@@ -298,6 +298,8 @@ class AskedPayment:
     original: Original
     instructing: Agent | None
     instructed: Agent | None
+    acceptance_time: str | None = None
+    creditor_agent: Agent | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,8 +48,9 @@ from tallystick.services.iso import outbox_api
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.peer_client import PATH
 from tallystick.services.iso.delivery.responses import GatewayResponses
-from tallystick.services.iso.intake.file_intake import Intake
+from tallystick.services.iso.intake.file_intake import SMALL_FILE_BYTES_MAX, Intake
 from tallystick.services.iso.intake.inbox import Inbox
+from tallystick.services.iso.messages.instant_terms import FINAL_WITHIN_S, is_time_critical
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.store import message_store
@@ -104,6 +105,7 @@ class GatewayApiDependencies:
     """Returns the pacs.002 for a UETR that the store lacks, for example after a restore."""
     refuses_node_tokens: bool = False
     """Whether tokens with the scope `submit` are refused."""
+    instant_intake: Intake | None = None
 
 
 GATEWAY_PARTS: web.AppKey[GatewayApiDependencies] = web.AppKey("hub", GatewayApiDependencies)
@@ -190,16 +192,23 @@ async def _submit_messages(request: web.Request) -> web.Response:
     with tracing.trace_request("POST /v1/iso20022", traceparent) as traces:
         parent = traces.get(tracing.REQUEST, traceparent)
         body = await request.read()
-        result = await parts.intake.ingest_request(body, parent, parts.worker.is_overloaded)
+        if parts.instant_intake and len(body) <= SMALL_FILE_BYTES_MAX and is_time_critical(body):
+            result = await parts.instant_intake.ingest_request(body, parent)
+            answer_s = max(parts.answer_s, FINAL_WITHIN_S)
+        else:
+            result = await parts.intake.ingest_request(body, parent, parts.worker.is_overloaded)
+            answer_s = parts.answer_s
         if result.rejection is not None:
             refusal = await parts.answers.reject_file(
                 result.rejection, "request", in_folder=False, start=body
             )
             return web.Response(status=422, body=refusal, content_type=XML)
+        if not (result.numbers or result.repeated):  # the answers to offers
+            return _build_response(request, [])
         parts.worker.accept(result, is_request=True)
-        deadline_s = time.monotonic() + parts.answer_s
+        deadline_s = time.monotonic() + answer_s
         if not result.repeated:  # the worker passes the responses on, which saves a read
-            timeout_s = min(FIRST_POLL_S, parts.answer_s)
+            timeout_s = min(FIRST_POLL_S, answer_s)
             if responses := await parts.answers.wait_for_final_responses(result.numbers, timeout_s):
                 return _build_response(request, responses)
         numbers = [*result.repeated, *result.numbers]

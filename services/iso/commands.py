@@ -15,6 +15,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import KeySource
 from tallystick.network.iso20022.message_proof import proof_to_bytes
+from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.payment_details import parse_id
 from tallystick.network.proofs.uetr_ids import ids_for_uetr
 from tallystick.network.transport.tls import spki_hash
@@ -26,7 +27,7 @@ from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.iso.delivery.composition import open_descriptor_store
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
-from tallystick.services.iso.delivery.message_proofs import prove
+from tallystick.services.iso.delivery.message_proofs import prove, prove_rejection
 from tallystick.services.iso.identity import open_configured_signer
 from tallystick.services.iso.interbank.gateway_descriptor import (
     CARD,
@@ -143,6 +144,12 @@ class GatewayAdmin:
         with closing(open_vault(self.config, self.settings.books)) as vault:
             proof = await self.books.run_query(prove, vault, _parse_payment_ids(payment))
         write_output(output_path, proof_to_bytes(proof), private=True)
+
+    async def write_rejection_proof(self, payment: str, output_path: Path) -> None:
+        """Write the receipt which shows that an outgoing payment has failed and used its id."""
+        await self._prepare_store()
+        receipt = await self.books.run_query(prove_rejection, _parse_payment_ids(payment))
+        write_output(output_path, receipt_to_bytes(receipt), private=True)
 
     async def trace_payments(self, text: str) -> list[PaymentTrace]:
         """Return the bank's payments with a UETR, ledger id, `TxId` or end-to-end id."""

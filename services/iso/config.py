@@ -150,6 +150,10 @@ class IsoConfig:
     """Whether every pacs.008 and pacs.009 has a UETR (`uetr`), or none has (`txid`). The other form
     is refused. With `any`, each payment with a `TxId` costs one more transaction and block.
     """
+    instant: bool = False
+    """Whether a pacs.008 with the local instrument `INST` is an instant payment, and other banks
+    may offer such payments. The payment hub must answer each offer within seconds.
+    """
 
     @property
     def limits(self) -> LimitTable:

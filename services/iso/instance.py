@@ -27,6 +27,7 @@ from tallystick.services.db.leases import Lease
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.identity import resolve_identity
 from tallystick.services.iso.intake.inbox import Inbox
@@ -73,12 +74,16 @@ class RunningGateway:
     backlog: PeerBacklog
     witness: RestoreWitness
     freezes: FreezeWatch
+    offers: OfferStatuses
+    instant_inbox: Inbox | None
 
     async def run(self) -> None:
         """Run until cancelled or a task fails, and then drain."""
         components = self.worker, self.inbox, self.monitor, self.rules, self.pending, self.outbox
         work = asyncio.create_task(
-            _run_together(component.run() for component in (*components, self.witness))
+            _run_together(
+                part.run() for part in (*components, self.witness, self.instant_inbox) if part
+            )
         )
         jobs = asyncio.create_task(
             self._run_jobs() if self.lease is None else self.lease.run_while_held(self._run_jobs)
@@ -95,7 +100,9 @@ class RunningGateway:
     async def _run_jobs(self) -> None:
         """Run the jobs that one instance does for all."""
         jobs = self.delivery, self.notifier, self.lost_messages, self.indexer, self.returns
-        await _run_together(job.run() for job in (*jobs, self.backlog, self.freezes) if job)
+        await _run_together(
+            job.run() for job in (*jobs, self.backlog, self.freezes, self.offers) if job
+        )
 
 
 async def _run_together(jobs: Iterable[Coroutine[object, object, None]]) -> None:

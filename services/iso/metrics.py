@@ -10,14 +10,17 @@ from tallystick.common.errors import OperationalError
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.payment_status import REJECTED, SETTLED, Verdict
 from tallystick.services.iso.store import message_store, outbox_store
+from tallystick.services.iso.store.offer_store import Offer
 
 _CODES: Final = (
     "AB03 AB08 AC01 AC02 AC03 AG01 AG03 AG09 AG10 AG11 AGNT AM02 AM03 AM04 AM05 AM09 AM12 AM14 DS02 "
-    "DS04 DS0H DT01 DU01 ED05 FF01 MS03 NARR QUEUE_FULL RC04 RC07 RR01 RR02 RR03 TM01"
+    "DS04 DS0H DT01 DU01 ED05 FF01 MS03 NARR QUEUE_FULL RC04 RC07 RR01 RR02 RR03 TM01 AB05 AB06 "
+    "AC04 AC06 CNOR"
 )
 REASONS: Final = frozenset((*_CODES.split(), "other"))
 """The values of the label `reason`. Another bank's gateway can reject with any code."""
 SETTLEMENT_BUCKETS_S: Final = (0.25, 0.5, 1, 2, 3, 5, 10, 20, 60, 300, 1_800, 7_200, 86_400)
+INSTANT_BUCKETS_S: Final = (0.25, 0.5, 1, 2, 3, 5, 7, 10, 20)
 
 
 class GatewayMetrics:
@@ -85,6 +88,42 @@ class GatewayMetrics:
             self.responses.labels(status)
         for reason in REASONS:
             self._rejections.labels(reason)
+        self._add_instant_metrics(registry)
+
+    def _add_instant_metrics(self, registry: CollectorRegistry) -> None:
+        self.instant_s = Histogram(
+            "tallystick_iso_instant_seconds",
+            "Time from receiving an outgoing instant payment until its final status.",
+            ["status"],
+            buckets=INSTANT_BUCKETS_S,
+            registry=registry,
+        )
+        self.offer_answer_s = Histogram(
+            "tallystick_iso_offer_answer_seconds",
+            "Time from an offer's `AccptncDtTm` until the payment hub's answer.",
+            buckets=INSTANT_BUCKETS_S,
+            registry=registry,
+        )
+        self._offers = Counter(
+            "tallystick_iso_offers",
+            "Incoming instant payments that have ended: settled, refused, unanswered or unpaid.",
+            ["outcome"],
+            registry=registry,
+        )
+        self.unapplied_offers = Counter(
+            "tallystick_iso_unapplied_offers",
+            "Incoming instant payments that settled late or despite a refusal.",
+            registry=registry,
+        )
+        for outcome in ("settled", "refused", "unanswered", "unpaid"):
+            self._offers.labels(outcome)
+        for status in (SETTLED, REJECTED):
+            self.instant_s.labels(status)
+
+    def count_offer(self, offer: Offer) -> None:
+        """Count an offer's final status. Only the instance that has stored it may call this."""
+        failure = "refused" if offer.refusal else "unpaid" if offer.answered_ms else "unanswered"
+        self._offers.labels("settled" if offer.status == SETTLED else failure).inc()
 
     def count_status(self, verdict: Verdict, received_ms: int) -> None:
         """Count a payment's status. Only the instance that has stored it may call this."""

@@ -21,7 +21,7 @@ RESPONSE_BYTES_MAX: Final = 8_000_000
 QUERY_PATTERNS: Final = {
     "wait": r"^[0-9]+(\.[0-9]+)?$",
     "limit": "^[0-9]+$",
-    "kind": "^(out|received|booked)$",
+    "kind": "^(out|received|booked|offers)$",
     "claim": "^[0-9]+$",
 }
 OUTBOX: Final = web.AppKey("outbox", Outbox)
@@ -45,7 +45,9 @@ class OutboxMessage(BaseModel):
     id: str = Field(
         description="The message id, which stays the same on redelivery. Use it to detect duplicates."
     )
-    kind: Kind = Field(description="A response, another bank's message, or a notification.")
+    kind: Kind = Field(
+        description="A response, another bank's message, a notification, or an offer or its status."
+    )
     document: str = Field(description="The ISO 20022 message, as XML.")
     traceparent: str | None = Field(
         None, description="The W3C trace context, if the message is traced."
@@ -77,7 +79,7 @@ class AcknowledgedCount(BaseModel):
     query={
         "wait": "Seconds to wait for a message, up to 30. The default is 0.",
         "limit": "The maximum number of messages, up to 500. The default is 100.",
-        "kind": "Only messages of this kind: `out`, `received` or `booked`.",
+        "kind": "Only messages of this kind: `out`, `received`, `booked` or `offers`.",
         "claim": "Seconds to hide the messages from other requests, up to 300. The default is 0.",
     },
 )

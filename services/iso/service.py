@@ -6,10 +6,10 @@ import ctypes
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
-from zoneinfo import ZoneInfo
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry
@@ -48,9 +48,10 @@ from tallystick.services.iso.delivery.composition import (
     InterbankComponents,
     open_interbank,
 )
-from tallystick.services.iso.delivery.handovers import TimeLimitedSender
 from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.outbox import Outbox
+from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.identity import open_configured_signer
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
@@ -59,6 +60,7 @@ from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.instance import RunningGateway, bind_store, open_store
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
+from tallystick.services.iso.intake.instant_intake import InstantIntake
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.monitor import Monitor
@@ -71,6 +73,7 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.former_accounts import FormerAccounts
 from tallystick.services.iso.payment.freeze_watch import FreezeWatch
+from tallystick.services.iso.payment.instant_payments import InstantPayments
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.other_accounts import OtherAccounts
 from tallystick.services.iso.payment.payment_attempts import PaymentAttempts
@@ -187,34 +190,28 @@ async def _assemble_gateway(
     outbox = Outbox(database, unix_ms, config.folder if config.deliver_to == "folder" else None)
     screening = await start_screening(database, vault, bank, config.hold_back_hits)
     await (witness := RestoreWitness(database, vault, config.folder / ".witness")).start()
-    interbank = None
-    if config.hand_over:
-        files = GatewayFiles(config.card, config.card_keys)
-        directory = partial(_read_payee_accounts, vault, bank)
-        interbank = await stack.enter_async_context(
-            open_interbank(files, settings, books, vault, writer, directory, outbox, screening.gate)
-        )
     ProcessMetrics(registry := CollectorRegistry())
-    metrics = GatewayMetrics(registry, database, unix_ms)
+    metrics, gate = GatewayMetrics(registry, database, unix_ms), screening.gate
+    offers = ReceivedOffers(database, vault, bank, outbox, gate, metrics, unix_ms, config.instant)
+    interbank = await _connect_to_peers(stack, config, settings, reporter, offers)
     pain_002 = config.order_status == "pain.002"
     responses = GatewayResponses(database, vault, writer, outbox, metrics, unix_ms, pain_002)
-    sender = None if interbank is None else interbank.sender
     catch_up = partial(wait_for_ledger_height, books, wallet)
     screening.gate.follow_restores(witness, catch_up)
     routing = DirectoryRouter(
         books, vault, bank, unix_ms, writer.agent, config.bank_codes, catch_up
     )
     inquiries = _build_inquiry_handler(
-        config, wallet, vault, reporter, responses, sender, screening, routing
+        config, wallet, vault, reporter, responses, interbank, screening, routing
     )
+    inquiries = replace(inquiries, incoming=(statuses := OfferStatuses(books, offers, writer)))
     worker = _build_worker(config, database, vault, responses, inquiries)
-    intake = _build_intake(database, vault, reporter.zone, inquiries)
-    intake.screen_refused = partial(screening.screen_refused, wallet.account)
-    await intake.begin()
-    inbox = Inbox(config.folder / "in", intake, responses, worker.accept)
+    intakes = await _start_intakes(config, inquiries, screening, offers)
+    inbox, instant_inbox = _build_inboxes(config, intakes, responses, worker)
+    intake, instant_intake = intakes
     components = bank, database, intake, inbox, responses, worker, metrics, registry, outbox, vault
     options = config.answer_s, config.token, inquiries.build_status_report, bool(config.hub_token)
-    api_parts = GatewayApiDependencies(*components, *options)
+    api_parts = GatewayApiDependencies(*components, *options, instant_intake)
     handler = _reject_interbank_request if interbank is None else interbank.receiver.handle
     return RunningGateway(
         worker,
@@ -233,6 +230,24 @@ async def _assemble_gateway(
         PeerBacklog(books, vault, routing, metrics),
         witness,
         FreezeWatch(inquiries.ledger.restrictions, inquiries.ledger.refusals, unix_ms),
+        statuses,
+        instant_inbox,
+    )
+
+
+async def _connect_to_peers(
+    stack: AsyncExitStack,
+    config: IsoConfig,
+    settings: BooksConfig,
+    reporter: Reporter,
+    offers: ReceivedOffers,
+) -> InterbankComponents | None:
+    if not config.hand_over:
+        return None
+    files, vault = GatewayFiles(config.card, config.card_keys), offers.vault
+    directory = partial(_read_payee_accounts, vault, reporter.bank)
+    return await stack.enter_async_context(
+        open_interbank(files, settings, reporter.books, vault, reporter.by, directory, offers)
     )
 
 
@@ -258,7 +273,7 @@ def _build_inquiry_handler(
     vault: Vault,
     reporter: Reporter,
     responses: GatewayResponses,
-    sender: TimeLimitedSender | None,
+    interbank: InterbankComponents | None,
     screening: MessageScreening,
     routing: DirectoryRouter,
 ) -> InquiryHandler:
@@ -267,7 +282,9 @@ def _build_inquiry_handler(
     bank = reporter.bank
     writer = reporter.by
     zone = reporter.zone
-    ledger = _build_ledger_components(config, wallet, reporter, vault)
+    sender, offers = (interbank.sender, interbank.offer_sender) if interbank else (None, None)
+    instant = InstantPayments(config.instant, offers, responses.metrics)
+    ledger = _build_ledger_components(config, wallet, reporter, vault, instant)
     give_up_ms = config.give_up_s * 1_000
     processor = PaymentProcessor(
         ledger, books.database, routing, sender, bank, writer, zone, give_up_ms, screening
@@ -291,21 +308,42 @@ def _build_worker(
     parts = WorkerDependencies(
         database, vault, paying, attempts, responses, inquiries, unix_ms, shared_account
     )
+    parts = replace(parts, is_urgent=ledger.instant.is_instant)
     return GatewayWorker(parts, config.open_after_s * 1_000)
 
 
-def _build_intake(
-    database: Database, vault: Vault, zone: ZoneInfo, inquiries: InquiryHandler
-) -> Intake:
-    find_reused_msg_id = inquiries.ledger.claims.find_reused_msg_id
-    should_accept_early = inquiries.finder.processor.should_accept_early
-    account = inquiries.ledger.wallet.account if _is_shared(database) else None
+async def _start_intakes(
+    config: IsoConfig,
+    inquiries: InquiryHandler,
+    screening: MessageScreening,
+    offers: ReceivedOffers,
+) -> tuple[Intake, Intake | None]:
+    """Return the ordinary intake, and that for instant payments if they are enabled."""
+    ledger, database = inquiries.ledger, offers.database
+    account = ledger.wallet.account if _is_shared(database) else None
+    checks = ledger.claims.find_reused_msg_id, inquiries.finder.processor.should_accept_early
     reserve_ms = CLAIM_MS if account else 0
-    intake = Intake(
-        database, vault, unix_ms, zone, find_reused_msg_id, should_accept_early, reserve_ms, account
-    )
-    intake.file_checks.append(inquiries.ledger.transactions.find_undeclared)
-    return intake
+    parts = database, offers.vault, unix_ms, inquiries.reporter.zone, *checks, reserve_ms, account
+    ordinary, instant = Intake(*parts), InstantIntake(*parts)
+    instant.offers, instant.ordinary = offers, ordinary
+    for intake in (ordinary, instant):
+        intake.screen_refused = partial(screening.screen_refused, ledger.wallet.account)
+        intake.file_checks.append(ledger.transactions.find_undeclared)
+    await ordinary.begin()
+    return ordinary, instant if config.instant else None
+
+
+def _build_inboxes(
+    config: IsoConfig,
+    intakes: tuple[Intake, Intake | None],
+    responses: GatewayResponses,
+    worker: GatewayWorker,
+) -> tuple[Inbox, Inbox | None]:
+    build = partial(Inbox, config.folder / "in", responses=responses, on_stored=worker.accept)
+    ordinary, instant = intakes
+    if instant is None:
+        return build(ordinary), None
+    return build(ordinary, is_instant_lane=False), build(instant, is_instant_lane=True)
 
 
 def _build_responding_bank(config: IsoConfig) -> RespondingBank:
@@ -343,7 +381,7 @@ def _build_duplicate_check(config: IsoConfig, wallet: Wallet, reporter: Reporter
 
 
 def _build_ledger_components(
-    config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault
+    config: IsoConfig, wallet: Wallet, reporter: Reporter, vault: Vault, instant: InstantPayments
 ) -> Ledger:
     """Create the components that check, sign and reject payments on the ledger."""
     valid_for_ms = config.valid_for_s * 1_000
@@ -378,6 +416,7 @@ def _build_ledger_components(
             hold_for_ms,
             config.queue_for_s * 1_000,
             config.allow_past_dates,
+            pays_instantly=config.instant,
         ),
         FileClaims(duplicate_check, refusals, books.database, vault),
         rules,
@@ -385,6 +424,7 @@ def _build_ledger_components(
         customers,
         approvals,
         TransactionClaims(wallet, duplicate_check, refusals, books.database, vault, forms),
+        instant,
     )
 
 

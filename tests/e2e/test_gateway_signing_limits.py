@@ -8,9 +8,11 @@ import pytest
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick import LocalSigner
+from tallystick.common.clock import unix_ms
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import approvals
 from tests.e2e.gateway import build_message, fetch_payee_balance, run_gateway
+from tests.unit.services.iso.instant_samples import build_instant
 
 
 @pytest.fixture
@@ -39,4 +41,8 @@ async def test_payment_above_the_limit_is_rejected_at_once(network: RunningNetwo
             message = build_message(str(uuid.uuid4()), amount=amount)
             assert await gateway.answers(message) == [status], gateway.responses[0]
         assert "Set request_approval in iso.toml" in gateway.responses[0]
+    folder = network.folder / "hubs" / "bank-a"
+    async with run_gateway(folder, request_approval=True, instant=True) as gateway:
+        message = build_instant(str(uuid.uuid4()), unix_ms(), "2.01")
+        assert await gateway.answers(message) == ["RJCT AM14"]  # it never awaits approval
     assert await fetch_payee_balance(network) == 200

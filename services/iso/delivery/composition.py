@@ -25,11 +25,11 @@ from tallystick.services.iso.delivery.inbound_delivery import (
     SettledInboundPayment,
 )
 from tallystick.services.iso.delivery.local_identity import LocalGateway
-from tallystick.services.iso.delivery.outbox import Outbox
+from tallystick.services.iso.delivery.offer_sender import OfferSender
+from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.receiver import EnvelopeReceiver
 from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.delivery.sender import InterbankSender
-from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
@@ -59,6 +59,7 @@ class InterbankComponents:
     delivery: InboundDelivery
     requester: InterbankSender
     """The same sender without a time limit, for requesting lost messages."""
+    offer_sender: OfferSender
 
 
 @asynccontextmanager
@@ -85,8 +86,7 @@ async def open_interbank(
     vault: Vault,
     writer: RespondingBank,
     directory: Directory,
-    outbox: Outbox,
-    gate: DeliveryGate,
+    offers: ReceivedOffers,
 ) -> AsyncIterator[InterbankComponents]:
     """Create the components that exchange messages with other banks' gateways, and close them on
     exit.
@@ -99,7 +99,11 @@ async def open_interbank(
     local_gateway = LocalGateway(files.card, files.keys)
     async with open_descriptor_store(config, books) as descriptors:
         sender = InterbankSender(local_gateway, descriptors, books.database, vault)
-        delivery = InboundDelivery(books, vault, outbox, writer, _log_disputed_payment, gate)
+        delivery = InboundDelivery(
+            books, vault, offers.outbox, writer, _log_disputed_payment, offers.gate
+        )
+        delivery.on_unapplied = offers.metrics.unapplied_offers.inc
+        offer_sender = OfferSender(local_gateway, descriptors, books.database, vault)
         receiver = EnvelopeReceiver(
             local_gateway,
             descriptors,
@@ -107,14 +111,15 @@ async def open_interbank(
             vault,
             directory,
             sender,
-            gate,
+            offers,
             own_agent=writer.agent,
         )
         handovers = TimeLimitedSender(sender)
         try:
-            yield InterbankComponents(handovers, receiver, delivery, sender)
+            yield InterbankComponents(handovers, receiver, delivery, sender, offer_sender)
         finally:
             await handovers.close()
+            await offer_sender.close()
             await sender.close()
 
 

@@ -42,6 +42,7 @@ from tallystick.services.iso.delivery.gap_messages import GapMessages
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.interbank.app_header import header_from_wire
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
+from tallystick.services.iso.messages.instant_terms import is_instant_document
 from tallystick.services.iso.messages.message_ids import response_message_id
 from tallystick.services.iso.messages.payment_log import log_payment
 from tallystick.services.iso.screening.delivery_gate import (
@@ -50,7 +51,7 @@ from tallystick.services.iso.screening.delivery_gate import (
     ScreenedMessages,
     keep_requests,
 )
-from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import ROWS, Key, Row, State, decode_row
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.outbox_store import OutboxEntry, delete_entries
@@ -114,6 +115,10 @@ class _Batch(NamedTuple):
     ledger_ms: int
     overdue: list[Key] | None
     """The overdue messages to keep, or None if no message may be deleted now."""
+    unapplied: list[Key]
+    """The offers that were paid late or despite a refusal."""
+    unanswered: list[Key]
+    """The offers that were paid in time, and that the hub could still refuse."""
 
 
 class InboundDelivery:
@@ -139,6 +144,7 @@ class InboundDelivery:
         outbox.register("received", self._offer_messages)
         self._writer = writer
         self._on_dispute = on_dispute
+        self.on_unapplied: Callable[[], None] = lambda: None
         self._clock_ms = clock_ms
         self._gate = gate
         self._last_cleanup_ms = 0
@@ -211,6 +217,9 @@ class InboundDelivery:
             elif payment.row.state is not State.DISPUTED:
                 mismatches.append(payment)
         disputed = [item.row.key for item in mismatches if item.row.key not in matched]
+        unapplied, unanswered = _check_offers(snapshot, matched, positions)
+        for key in (*unapplied, *unanswered):
+            del matched[key]
         screened = self._gate.classify(snapshot, list(matched.values()))
         deliverable: dict[Key, AnnouncedPayment | Notice] = {
             item.row.key: item.payment for item in screened.clear + screened.exempt
@@ -223,7 +232,8 @@ class InboundDelivery:
         overdue = None
         if ledger_ms - self._last_cleanup_ms > CLEANUP_INTERVAL_MS and not has_backlog:
             overdue = _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS)
-        return _Batch(deliverable, screened, requests, mismatches, disputed, ledger_ms, overdue)
+        fields = deliverable, screened, requests, mismatches, disputed, ledger_ms, overdue
+        return _Batch(*fields, unapplied, unanswered)
 
     async def _commit_batch(self, batch: _Batch) -> int:
         """Record a batch in one transaction, and return how many messages it added to the outbox.
@@ -233,12 +243,19 @@ class InboundDelivery:
         messages, screened, requests = batch.deliverable, batch.screened, batch.late_requests
         for payment in batch.mismatches:
             self._on_dispute(payment)
-        if not (messages or screened.withheld or batch.disputed):
+        for key in batch.unapplied:
+            log.error("an instant payment was late or refused", payment=key.id.hex(), bank=key.bank)
+            self.on_unapplied()
+        if not (
+            messages or screened.withheld or batch.disputed or batch.unapplied or batch.unanswered
+        ):
             return 0
         is_immediate = self._outbox.folder is not None
 
         def record_batch(connection: Connection) -> list[OutboxEntry]:
             interbank_store.mark_disputed(connection, batch.disputed)
+            interbank_store.mark_unapplied(connection, batch.unapplied)
+            offer_store.assume_accepted(connection, batch.unanswered, self._clock_ms())
             self._gate.withhold(connection, screened)
             states = interbank_store.lock_states(connection, list(messages))
             keys = [key for key in messages if states.get(key, State.QUEUED) is not State.QUEUED]
@@ -348,6 +365,19 @@ def _matches_announcement(settled: SettledInboundPayment, message: AnnouncedPaym
     announced = message.payment, message.payer, message.payee, message.asset, message.amount_minor
     paid = settled.id, settled.payer, settled.payee, settled.asset, settled.amount_minor
     return announced == paid
+
+
+def _check_offers(
+    snapshot: ReadSnapshot, messages: Mapping[Key, InboundMessage], positions: Mapping[Key, int]
+) -> tuple[list[Key], list[Key]]:
+    """Return the `unapplied` and the `unanswered` offers among these settled messages."""
+    keys = (
+        key for key, (_, item) in messages.items() if is_instant_document(item.name, item.document)
+    )
+    offers = offer_store.fetch_offers(snapshot.connection, keys)
+    breaches = offer_store.find_breaches(snapshot, {positions[key]: offers[key] for key in offers})
+    unapplied = [key for key in offers if positions[key] in breaches]
+    return unapplied, [key for key in offers.keys() - unapplied if offers[key].answered_ms is None]
 
 
 def to_outbox_entry(key: Key) -> OutboxEntry:

@@ -1,20 +1,24 @@
-"""Builds a proof, for a third party, of the message that two banks exchanged for a payment."""
+"""Builds proofs for a third party: of a settled payment's message, and of a rejection."""
 
 from collections.abc import Sequence
 
 from sqlalchemy import select
 
 from tallystick.network.iso20022.message_proof import MessageProof, build_message_proof
-from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.receipts import Receipt, Status, strip_findings
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.compliance.screening.requests import list_gateway_accounts
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import id_suffixes
 from tallystick.services.books.index.block_store.receipts import build_receipt_at
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side
 from tallystick.services.personal_data.vault import Vault
+
+_ID_UNUSED_REASONS = RejectReason.UNKNOWN_ACCOUNT, RejectReason.WRONG_KEYS, RejectReason.ID_TAKEN
 
 
 def prove(snapshot: ReadSnapshot, vault: Vault, ids: Sequence[bytes]) -> MessageProof:
@@ -48,6 +52,30 @@ def prove(snapshot: ReadSnapshot, vault: Vault, ids: Sequence[bytes]) -> Message
         RejectReason.NOT_FOUND,
         "this gateway has no interbank message for a settled payment with this id",
     )
+
+
+def prove_rejection(snapshot: ReadSnapshot, ids: Sequence[bytes]) -> Receipt:
+    """Return the receipt of the failed transaction with which the gateway used a payment's id.
+
+    Raises:
+        Refused: NOT_FOUND unless every one of `ids` that the gateway has used has failed.
+    """
+    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+    query = (
+        select(payments.id, payments.payer, payments.status, payments.position)
+        .join(snapshot.tables.accounts, accounts.number == payments.payer)
+        .where(payments.id_end.in_(id_suffixes(ids)), payments.id.in_(ids))
+        .where(accounts.account.in_(list_gateway_accounts(snapshot.connection)))
+        .where(payments.reason.not_in([reason.number for reason in _ID_UNUSED_REASONS]))
+    )
+    rows = snapshot.connection.execute(query.order_by(payments.position)).all()
+    latest = {(row.id, row.payer): row.status for row in rows}
+    has_settled = any(row.status == Status.SETTLED for row in rows)
+    if not rows or has_settled or not {*latest.values()} <= {Status.REJECTED, Status.EXPIRED}:
+        raise Refused(
+            RejectReason.NOT_FOUND, "the books show no rejected outgoing payment with this id"
+        )
+    return strip_findings(build_receipt_at(snapshot.connection, decode_position(rows[-1].position)))
 
 
 def find_stored_messages(snapshot: ReadSnapshot, ids: Sequence[bytes]) -> list[Row]:

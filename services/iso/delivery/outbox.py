@@ -140,9 +140,9 @@ class Outbox:
                 last_error = str(error)
             await asyncio.sleep(FOLDER_POLL_S)
 
-    async def flush(self) -> None:
+    async def flush(self, only: Kind | None = None) -> None:
         """Recover the folders if necessary, and write the files of all unclaimed entries."""
-        kinds = list(self._folders)
+        kinds = [kind for kind in self._folders if only in (None, kind)]
         has_entries = kinds and await self._claim(kinds, 1, 0)
         for kind in kinds:
             if has_entries or kind not in self._recovered:

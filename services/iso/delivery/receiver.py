@@ -7,8 +7,8 @@ acknowledgement. A different message for the same payment is rejected, and the f
 
 import asyncio
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -43,11 +43,14 @@ from tallystick.services.iso.delivery.account_check import (
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.first_copy import extract_copy_fields
 from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.delivery.received_offers import ReceivedOffers, to_plain_message
 from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.interbank import bounds, trace_header
 from tallystick.services.iso.interbank.envelope import (
     ANSWER,
     ENVELOPE,
+    OFFER,
+    OFFER_POLL,
     RESEND_REQUEST,
     AcceptedMessage,
     AnnouncedPayment,
@@ -69,17 +72,20 @@ from tallystick.services.iso.messages.data_subjects import SubjectsByUetr
 from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.messages.payment_log import log_payment
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
-from tallystick.services.iso.screening.delivery_gate import DeliveryGate, InboundMessage
+from tallystick.services.iso.screening.delivery_gate import InboundMessage
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_index import find_payments_with_uetr
+from tallystick.services.iso.store.offer_store import Offer
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.personal_data.vault import Vault
 
 CONCURRENT_ENVELOPES_MAX: Final = 4
 """Maximum number of envelopes processed concurrently. Others wait."""
+SMALL_ENVELOPE_BYTES: Final = 128 * 1024
+"""Envelopes up to this size have their own slots, so that no large file delays an offer."""
 CONCURRENT_READS_MAX: Final = 32
 """Maximum number of envelopes read concurrently. The sender is unknown until one is complete."""
 READ_TIMEOUT_S: Final = 15.0
@@ -99,6 +105,14 @@ ValidatedMessage = tuple[AnnouncedPayment | Notice, Message]
 """A received message and its parsed form."""
 
 
+class _CheckedPayments(NamedTuple):
+    """The rejections that depend on the store, and the other payments' creditors and offers."""
+
+    rejections: dict[bytes, RejectedMessage]
+    customers: list[CustomerPayment]
+    offers: list[Offer]
+
+
 class EnvelopeReceiver:
     """Receives envelopes from other banks' gateways. `handle` serves `POST` at
     `peer_client.PATH`.
@@ -112,11 +126,11 @@ class EnvelopeReceiver:
         vault: Vault,
         directory: Directory,
         sender: InterbankSender,
-        gate: DeliveryGate,
+        offers: ReceivedOffers,
         clock_ms: Callable[[], int] = unix_ms,
         own_agent: Agent | None = None,
     ) -> None:
-        self._gate = gate
+        self._offers, self._gate = offers, offers.gate
         self._own = local
         self._descriptors = descriptors
         self._books = books
@@ -128,7 +142,7 @@ class EnvelopeReceiver:
         self._exponents = {asset.code: asset.exponent for asset in books.genesis.assets}
         self._shapes_by_bank: dict[int, ShapeCache] = {}
         self._read_slots = asyncio.Semaphore(CONCURRENT_READS_MAX)
-        self._processing_slots = asyncio.Semaphore(CONCURRENT_ENVELOPES_MAX)
+        self._processing_slots = [asyncio.Semaphore(CONCURRENT_ENVELOPES_MAX) for _ in range(2)]
         self._responses: dict[bytes, asyncio.Future[bytes]] = {}
         """The response to each envelope in progress, which is cancelled if that fails."""
 
@@ -162,7 +176,7 @@ class EnvelopeReceiver:
                 return response.result()
         response = self._responses[body] = asyncio.get_running_loop().create_future()
         try:
-            async with self._processing_slots:
+            async with self._processing_slots[len(body) > SMALL_ENVELOPE_BYTES]:
                 response.set_result(await self.process_envelope(body, trace_lines))
             return response.result()
         finally:
@@ -190,10 +204,15 @@ class EnvelopeReceiver:
         batch, valid, rejections = await asyncio.to_thread(
             self._validate_envelope, envelope, self._own.decryption_keys
         )
-        mismatches, customers = await self._books.run_query(
-            self._check_against_store, sender.bank, own_descriptor.bank, valid
-        )
-        rejections |= mismatches
+        deadlines_ms = {
+            bytes(item.payment): item.until_ms for item in batch.payments if item.name == OFFER
+        }
+        checked = _CheckedPayments({}, [], [])
+        if valid:
+            checked = await self._books.run_query(
+                self._check_against_store, sender.bank, own_descriptor.bank, valid, deadlines_ms
+            )
+        rejections |= checked.rejections
         if tracing.is_enabled():
             parents = trace_header.parse_trace_headers(sender.bank, batch, trace_lines)
             parents = {id_: text for id_, text in parents.items() if id_ not in rejections}
@@ -204,10 +223,15 @@ class EnvelopeReceiver:
             sender,
             own_descriptor,
             [(item, parsed) for item, parsed in valid if _get_message_id(item) not in rejections],
-            customers,
+            checked,
         )
         rejections |= conflicts
         _log_results(sender.bank, batch, rejections)
+        polled = {notice.notice for notice in batch.notices if notice.name == OFFER_POLL}
+        if ids := (deadlines_ms.keys() - rejections) | polled:
+            answered, replies = await self._books.database.read(self._reply_to_offers, sender, ids)
+            accepted = [item for item in accepted if item.id not in ids] + answered
+            rejections |= replies
         rejections |= await self._resend_messages(sender.bank, batch)
         newer_descriptor = (
             own_descriptor if envelope.sealing_key != own_descriptor.sealing_key else None
@@ -237,8 +261,9 @@ class EnvelopeReceiver:
         valid: list[ValidatedMessage] = []
         rejections = {}
         now_ms = self._clock_ms()
-        notices = [notice for notice in batch.notices if notice.name != RESEND_REQUEST]
-        messages: tuple[AnnouncedPayment | Notice, ...] = (*batch.payments, *notices)
+        notices = [item for item in batch.notices if item.name not in (RESEND_REQUEST, OFFER_POLL)]
+        payments = [to_plain_message(payment, now_ms) for payment in batch.payments]
+        messages: tuple[AnnouncedPayment | Notice, ...] = (*payments, *notices)
         for item in messages:
             if isinstance(item, AnnouncedPayment):
                 result = validate_announced_payment(item, self._exponents, now_ms, shapes)
@@ -251,9 +276,13 @@ class EnvelopeReceiver:
         return batch, valid, rejections
 
     def _check_against_store(
-        self, snapshot: ReadSnapshot, sender: int, bank: int, valid: Sequence[ValidatedMessage]
-    ) -> tuple[dict[bytes, RejectedMessage], list[CustomerPayment]]:
-        """Return the rejections that depend on the store, and the other payments' creditors."""
+        self,
+        snapshot: ReadSnapshot,
+        sender: int,
+        bank: int,
+        valid: Sequence[ValidatedMessage],
+        deadlines_ms: Mapping[bytes, int],
+    ) -> _CheckedPayments:
         connection, now_ms = snapshot.connection, self._clock_ms()
         payments = [(item, parsed) for item, parsed in valid if isinstance(item, AnnouncedPayment)]
         notices = [item for item, _ in valid if isinstance(item, Notice)]
@@ -268,6 +297,9 @@ class EnvelopeReceiver:
         rejections |= find_account_mismatches(snapshot, sender, bank, payments, self._directory)
         rejections |= _reject_repeated_transactions(connection, self._vault, sender, payments)
         rejections |= _reject_unsettled_notices(connection, sender, notices)
+        payments = [payment for payment in payments if payment[0].payment not in rejections]
+        offers, refusals = self._offers.check(snapshot, sender, payments, deadlines_ms)
+        rejections |= refusals
         drafts = [
             (
                 CustomerPayment(
@@ -279,14 +311,14 @@ class EnvelopeReceiver:
             if item.payment not in rejections
         ]
         identified = identify_customers(snapshot, self._vault, self._own_agent, drafts)
-        return rejections, [payment for payment, _ in identified]
+        return _CheckedPayments(rejections, [payment for payment, _ in identified], offers)
 
     async def _store_messages(
         self,
         sender: GatewayDescriptor,
         own_descriptor: GatewayDescriptor,
         valid: Sequence[ValidatedMessage],
-        customers: Sequence[CustomerPayment],
+        checked: _CheckedPayments,
     ) -> tuple[list[AcceptedMessage], dict[bytes, RejectedMessage]]:
         """Store messages in one durable commit, and return their acknowledgements and rejections.
 
@@ -300,7 +332,9 @@ class EnvelopeReceiver:
         new_messages, rows, requests = await asyncio.to_thread(
             self._build_records, sender, own_descriptor, signing_key, valid, originals
         )
-        earlier_rows = await database.write_durably(self._insert_records, rows, customers, requests)
+        earlier_rows = await database.write_durably(self._insert_records, rows, checked, requests)
+        if checked.offers:
+            await self._offers.publish()
         earlier_messages = {}
         if earlier_rows:
             decrypted = await asyncio.to_thread(
@@ -317,21 +351,16 @@ class EnvelopeReceiver:
                 text = _describe_conflict(row, message, item.message)
                 rejections[message_id] = build_rejection(message_id, "AM05", text)
                 continue
-            acknowledgement = row.acknowledgement
-            # re-sign the acknowledgement with the current key
-            if acknowledgement.signing_key != own_descriptor.signing_key:
-                acknowledgement = sign_acknowledgement(
-                    sender,
-                    own_descriptor,
-                    message_id,
-                    row.root,
-                    acknowledgement.taken_ms,
-                    signing_key,
-                )
-            accepted.append(
-                AcceptedMessage(message_id, row.root, _get_salt(message), acknowledgement)  # type: ignore[arg-type]
-            )
+            accepted.append(_acknowledge(sender, own_descriptor, signing_key, row, message))
         return accepted, rejections
+
+    def _reply_to_offers(
+        self, connection: Connection, sender: GatewayDescriptor, ids: Collection[bytes]
+    ) -> tuple[list[AcceptedMessage], dict[bytes, RejectedMessage]]:
+        rows, replies = self._offers.read_answers(connection, sender.bank, ids)
+        messages = zip(rows, interbank_store.decrypt_messages(self._vault, rows), strict=True)
+        signer = sender, self._own.card, self._own.signing_key
+        return [_acknowledge(*signer, row, item) for row, item in messages if item], replies
 
     def _build_records(
         self,
@@ -359,7 +388,7 @@ class EnvelopeReceiver:
         self,
         connection: Connection,
         rows: Sequence[Row],
-        customers: Sequence[CustomerPayment],
+        checked: _CheckedPayments,
         requests: Mapping[Key, ScreeningRequest],
     ) -> dict[Key, Row]:
         """Insert the records of the new messages, and return the stored rows of the others.
@@ -369,16 +398,35 @@ class EnvelopeReceiver:
         earlier = interbank_store.insert_rows(connection, rows)
         announce(connection, Topic.PEER_MESSAGES)
         earlier_ids = {key.id for key in earlier}
-        add_customer_payments(connection, [row for row in customers if row.id not in earlier_ids])
+        customers = [row for row in checked.customers if row.id not in earlier_ids]
+        add_customer_payments(connection, customers)
+        self._offers.add(connection, [item for item in checked.offers if item.key not in earlier])
         add_requests(connection, self._vault, [requests[key] for key in requests.keys() - earlier])
         interbank_store.extend_deadlines(connection, [row for row in rows if row.key in earlier])
         return earlier
 
 
+def _acknowledge(
+    sender: GatewayDescriptor,
+    own_descriptor: GatewayDescriptor,
+    signing_key: Ed25519PrivateKey,
+    row: Row,
+    message: AnnouncedPayment | Notice,
+) -> AcceptedMessage:
+    """Return a stored message's acknowledgement, signed with the current key."""
+    acknowledgement = row.acknowledgement
+    if acknowledgement.signing_key != own_descriptor.signing_key:
+        acknowledgement = sign_acknowledgement(
+            sender, own_descriptor, row.key.id, row.root, acknowledgement.taken_ms, signing_key
+        )
+    return AcceptedMessage(row.key.id, row.root, _get_salt(message), acknowledgement)  # type: ignore[arg-type]
+
+
 def _log_results(bank: int, batch: Batch, rejections: dict[bytes, RejectedMessage]) -> None:
     for payment in batch.payments:
         if (rejection := rejections.get(payment.payment)) is None:
-            log_payment("incoming message accepted", payment.payment, bank=bank)
+            event = "offer received" if payment.name == OFFER else "incoming message accepted"
+            log_payment(event, payment.payment, bank=bank)
         else:
             event = "incoming message rejected" if rejection.code else "incoming message deferred"
             log_payment(event, payment.payment, bank=bank, reason=rejection.code)

@@ -116,9 +116,9 @@ class DeliveryFailure:
         return self.code != ""
 
 
-_Contents: TypeAlias = Mapping[bytes, tuple[Content, tuple[PersonId, ...]]]
+SentContents: TypeAlias = Mapping[bytes, tuple[Content, tuple[PersonId, ...]]]
 """The content and the known data subjects of each message that is evidence, by id."""
-_Results: TypeAlias = dict[bytes, Row | DeliveryFailure]
+SendResults: TypeAlias = dict[bytes, Row | DeliveryFailure]
 
 RETRYABLE: Final = ""
 """The reason code of a temporary failure."""
@@ -156,7 +156,7 @@ class InterbankSender:
         sendable = [
             payment for payment in prepared.values() if isinstance(payment, AnnouncedPayment)
         ]
-        results: _Results = {
+        results: SendResults = {
             message_id: payment
             for message_id, payment in prepared.items()
             if isinstance(payment, DeliveryFailure)
@@ -210,7 +210,7 @@ class InterbankSender:
         rows = list((await self._database.read(interbank_store.fetch_rows, keys)).values())
         decrypted = await asyncio.to_thread(interbank_store.decrypt_payments, self._vault, rows)
         stored_payments = list(filter(None, decrypted))
-        contents: _Contents = {
+        contents: SentContents = {
             payment.payment: (_require_content(message), ()) for payment, message in stored_payments
         }
         until_ms = now_ms + 2 * bounds.CLOCK_MS
@@ -223,8 +223,8 @@ class InterbankSender:
         await self.client.close()
 
     async def _send_and_store(
-        self, bank: int, messages: Sequence[AnnouncedPayment | Notice], contents: _Contents
-    ) -> _Results:
+        self, bank: int, messages: Sequence[AnnouncedPayment | Notice], contents: SentContents
+    ) -> SendResults:
         results = await self._send_in_batches(bank, messages, contents)
         if rows := {id_: row for id_, row in results.items() if isinstance(row, Row)}:
             try:
@@ -234,14 +234,14 @@ class InterbankSender:
         return results
 
     async def _send_in_batches(
-        self, bank: int, messages: Sequence[AnnouncedPayment | Notice], contents: _Contents
-    ) -> _Results:
+        self, bank: int, messages: Sequence[AnnouncedPayment | Notice], contents: SentContents
+    ) -> SendResults:
         """Send messages to another bank. For each, return its evidence or why delivery failed.
 
         A slow link cannot carry a full batch within the receiver's timeout. A batch that gets no
         response is therefore retried at a quarter of its size, and quick ones raise the limit.
         """
-        results: _Results = {}
+        results: SendResults = {}
         failure, deadline_s = _NOT_SENT, monotonic() + SENDING_S_MAX
         while messages and (started_s := monotonic()) < deadline_s:
             limit = self._batch_bytes.get(bank, bounds.BATCH_BYTES_MAX)
@@ -262,14 +262,20 @@ class InterbankSender:
                 self._batch_bytes[bank] = min(2 * limit, bounds.BATCH_BYTES_MAX)
         return {**dict.fromkeys(_index_messages(_build_batch(messages)), failure), **results}
 
-    async def _send_batch(self, bank: int, batch: Batch, contents: _Contents) -> _Results:
+    async def _send_batch(self, bank: int, batch: Batch, contents: SentContents) -> SendResults:
         """Send one batch, and return the result of each message."""
+        return await self._post_batch(bank, batch, batch, contents)
+
+    async def _post_batch(
+        self, bank: int, wire: Batch, batch: Batch, contents: SentContents
+    ) -> SendResults:
+        """Send `wire`, and verify the response against the `batch` that it stands for."""
         descriptor = await self._descriptors.get_approved_descriptor(bank)
         own_card = self._own.card
-        envelope = encrypt_and_sign_envelope(batch, own_card, self._own.signing_key, descriptor)
-        ids = (payment.payment for payment in batch.payments)
+        envelope = encrypt_and_sign_envelope(wire, own_card, self._own.signing_key, descriptor)
+        ids = (payment.payment for payment in wire.payments)
         with tracing.trace_call("send message", ids) as traces:
-            headers = build_trace_headers(bank, batch, traces)
+            headers = build_trace_headers(bank, wire, traces)
             response = ANSWER.decode(await self.client.post_envelope(descriptor, envelope, headers))
         if response.card is not None and response.card.bank == bank:
             await self._descriptors.store_received(response.card)
@@ -278,7 +284,7 @@ class InterbankSender:
             self._database, (contents[item.id][0] for item in response.taken if item.id in contents)
         )
 
-        def verify_and_encrypt() -> _Results:
+        def verify_and_encrypt() -> SendResults:
             failures = _verify_response(batch, response, own_card, descriptor)
             evidence = _build_evidence(bank, batch, response, contents)
             rows = interbank_store.encrypt_messages(self._vault, evidence, originals)
@@ -288,7 +294,7 @@ class InterbankSender:
 
 
 def _build_evidence(
-    bank: int, batch: Batch, response: EnvelopeResponse, contents: _Contents
+    bank: int, batch: Batch, response: EnvelopeResponse, contents: SentContents
 ) -> list[NewMessage]:
     """Return the acknowledged messages. A request for a lost message is not evidence."""
     sent = _index_messages(batch)

@@ -24,6 +24,7 @@ from tallystick.network.iso20022.status_writer import (
     build_rejection_file,
 )
 from tallystick.network.iso20022.values import (
+    AskedPayment,
     BusinessDayRequest,
     CustomerTransfer,
     Original,
@@ -31,11 +32,13 @@ from tallystick.network.iso20022.values import (
     RecalledPayment,
     RecallResolution,
     ReportRequest,
+    StatusReport,
     StatusRequest,
 )
 from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_id, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import format_amount
+from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNotice
 from tallystick.services.iso.inquiries.business_days import business_days
@@ -122,6 +125,7 @@ class InquiryHandler:
     responder: RespondingBank
     account: bytes
     """The ledger account that the gateway pays from."""
+    incoming: OfferStatuses | None = None
 
     async def answer(
         self, inquiries: Sequence[tuple[message_store.MessageRow, Message]]
@@ -156,6 +160,9 @@ class InquiryHandler:
                 results.final += await self._build_report_replies(row, message)
             case BusinessDayRequest() as query:
                 await self._handle_business_day_request(row, message, query, results)
+            case StatusReport() as report if self.incoming and self.incoming.offers.is_enabled:
+                await self.incoming.offers.record_answers([report])  # from a large or mixed file
+                results.silent.append(row.number)
             case _:  # a status report needs no response
                 results.silent.append(row.number)
 
@@ -253,8 +260,7 @@ class InquiryHandler:
         replies = []
         for index, requested in enumerate(request.payments, 1):
             try:
-                payment = await self.finder.find(requested.original)
-                verdict = payment.verdict if payment else Verdict(PENDING, None, UNKNOWN_UETR_TEXT)
+                verdict = await self._find_status(requested)
             except Refused as error:  # the books are not ready
                 verdict = Verdict(PENDING, None, error.detail)
             message_id = response_message_id(row.key, str(index))
@@ -263,6 +269,16 @@ class InquiryHandler:
             )
             replies.append(Reply(row, "STAT", message_id, content))
         return replies
+
+    async def _find_status(self, requested: AskedPayment) -> Verdict:
+        """Return the status of an outgoing payment, or else of an incoming instant payment."""
+        payment, verdict = await self.finder.find(requested.original), None
+        is_outgoing = payment and payment.key
+        if self.incoming and requested.acceptance_time and not is_outgoing:
+            verdict = await self.reporter.books.run_query(self.incoming.find_status, requested)
+        return verdict or (
+            payment.verdict if payment else Verdict(PENDING, None, UNKNOWN_UETR_TEXT)
+        )
 
     async def _build_recall_replies(
         self, row: message_store.MessageRow, message: Message, recall: Recall

@@ -96,7 +96,7 @@ class Upload(NamedTuple):
     is_overloaded: bool = False
 
 
-class _SmallFile(NamedTuple):
+class SmallFile(NamedTuple):
     messages: list[Message]
     upload: Upload
 
@@ -194,7 +194,7 @@ class Intake:
             for index in range(len(group)):
                 yield refused.get(index) or next(results)
 
-    async def _select_refused_files(self, files: Sequence[_SmallFile]) -> dict[int, Refused]:
+    async def _select_refused_files(self, files: Sequence[SmallFile]) -> dict[int, Refused]:
         """Return the error for each request that an overloaded gateway refuses, by position.
 
         Resends and inquiries pass, because they concern payments that may have been made.
@@ -212,9 +212,7 @@ class Intake:
         new = (index for index in keys if stored.keys().isdisjoint(keys[index]))
         return {index: Refused(RejectReason.OVERLOADED, OVERLOADED_TEXT) for index in new}
 
-    async def _ingest_group(
-        self, files: Sequence[_SmallFile]
-    ) -> Sequence[IntakeResult | Exception]:
+    async def _ingest_group(self, files: Sequence[SmallFile]) -> Sequence[IntakeResult | Exception]:
         """Store files together. On failure, bisect the group to isolate the bad files."""
         try:
             async with self._lock:
@@ -230,7 +228,7 @@ class Intake:
             *await self._ingest_group(files[middle:]),
         ]
 
-    async def _store_group(self, files: Sequence[_SmallFile]) -> list[IntakeResult]:
+    async def _store_group(self, files: Sequence[SmallFile]) -> list[IntakeResult]:
         """Store and release all of these files in one transaction, or raise `BadFile`."""
         await self._begin_file()
 
@@ -419,14 +417,14 @@ class Intake:
 
 def _group_independent_files(
     uploads: Iterable[Upload], shapes: ShapeCache
-) -> Iterator[list[_SmallFile] | Exception]:
+) -> Iterator[list[SmallFile] | Exception]:
     """Parse files, and yield them in order: an error for an unreadable one, and otherwise groups
     that can share a transaction.
 
     A file that repeats or refers to a message of the group starts the next group, because it must
     find that message in the store.
     """
-    group: list[_SmallFile] = []
+    group: list[SmallFile] = []
     group_keys = set[bytes]()
     for upload in uploads:
         try:
@@ -443,7 +441,7 @@ def _group_independent_files(
         if len(group_keys) >= MESSAGES_PER_TRANSACTION or not group_keys.isdisjoint(related_keys):
             yield group
             group, group_keys = [], set()
-        group.append(_SmallFile(messages, upload))
+        group.append(SmallFile(messages, upload))
         group_keys |= keys
     if group:
         yield group

@@ -41,6 +41,7 @@ from tallystick.services.iso.intake.file_intake import (
 )
 from tallystick.services.iso.intake.open_files import WriterState, detect_writer
 from tallystick.services.iso.messages.file_rejection import FileRejection
+from tallystick.services.iso.messages.instant_terms import is_time_critical
 from tallystick.services.iso.messages.payment_log import FILE_START_BYTES
 
 SCAN_INTERVAL_S: Final = 0.02
@@ -92,16 +93,20 @@ class Inbox:
         responses: GatewayResponses,
         on_stored: Callable[[IntakeResult], None],
         clock_s: Callable[[], float] = time.monotonic,
+        is_instant_lane: bool | None = None,
     ) -> None:
         """Create the `in` folder if it does not exist.
 
-        `on_stored` is called with the result of each accepted file.
+        `on_stored` is called with the result of each accepted file. If `is_instant_lane` is given,
+        two inboxes share the folder, and the instant one takes the time-critical files.
         """
         self._folder = folder
         self._intake = intake
         self._responses = responses
         self._on_stored = on_stored
         self._clock_s = clock_s
+        self._is_instant_lane = is_instant_lane
+        self._is_critical: dict[Path, bool] = {}
         self._stamps: dict[Path, FileStamp] = {}
         self._changed_s: dict[Path, float] = {}
         """When each file was first seen with its current stamp."""
@@ -181,9 +186,13 @@ class Inbox:
             file: self._postponed[file] for file in self._postponed.keys() & unchanged_files
         }
         self._failed &= unchanged_files
+        for file in self._is_critical.keys() - unchanged_files:
+            del self._is_critical[file]
         ready_files = []
         is_earlier_unsettled = False
         for file in sorted(stamps, key=lambda file: (stamps[file].modified_ns, file.name)):
+            if not self._is_in_lane(file):
+                continue
             if file not in previous_stamps:
                 is_earlier_unsettled |= self._is_unread(file)
             elif is_earlier_unsettled and self._unchanged_for_s(file) < settle_s:
@@ -198,6 +207,13 @@ class Inbox:
         self._pause_s = min(SETTLE_S, max(SCAN_INTERVAL_S, pause_s))
         self._appeared_s = {file: self._appeared_s.get(file, now_s) for file in stamps}
         return self._hold_back_recalls(ready_files)
+
+    def _is_in_lane(self, file: Path) -> bool:
+        if self._is_instant_lane is None:
+            return True
+        if file not in self._is_critical and self._is_small(file) and (start := _read_start(file)):
+            self._is_critical[file] = is_time_critical(start)
+        return self._is_critical.get(file, False) == self._is_instant_lane
 
     def _hold_back_recalls(self, ready_files: list[Path]) -> list[Path]:
         """Remove the recalls that must wait, and move those that have waited to the end."""

@@ -85,6 +85,13 @@ RESEND_REQUEST: Final = "rsnd.001.001.01"
 """The name of a notice that asks for the message of the payment `about` to be sent again. It is
 not an ISO 20022 message, and its document is ignored.
 """
+OFFER: Final = "inst.008.001.08"
+"""The name under which an instant pacs.008 is announced. Its `until_ms` is its deadline."""
+OFFER_POLL: Final = "inst.028.001.01"
+"""The name of a notice that stands for the stored offer with the same id, and gets its reply."""
+AWAITS_ANSWER: Final = "the offer is stored and awaits its answer"
+OFFER_DEFERRED: Final = "the offer is not stored; send it again"
+"""The texts of the two temporary replies to an offer. They are part of the protocol."""
 
 
 class Batch(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

@@ -12,6 +12,7 @@ from tallystick.services.books.database.store.approvals import (
     StoredApproval,
     build_signed_transaction,
 )
+from tallystick.services.iso.messages.instant_terms import NEEDS_APPROVAL
 from tallystick.services.iso.messages.payment_status import Verdict, ledger_rejection_status
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals, commit_to_message
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow
@@ -54,6 +55,7 @@ class ApprovalStage:
             {item.row.number: item.amount for item in routed if item.row.number not in approved}
         )
         rejections = await self._check_limits([item for item in routed if item.row.number in large])
+        rejections |= {item.row.number: NEEDS_APPROVAL for item in routed if item.terms.deadline_ms}
         result: dict[int, list[RoutedPayment]] = defaultdict(list)
         for payment in routed:
             if payment.row.number not in large:

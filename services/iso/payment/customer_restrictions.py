@@ -14,6 +14,7 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
 from tallystick.services.books.compliance.restrictions import list_active_restrictions
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.customer_payments import CustomerPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.filters import LIMIT_MAX
 from tallystick.services.books.queries.versions import ControlQuery
@@ -44,9 +45,13 @@ class CustomerRestrictions:
     def __init__(self, wallet: Wallet, books: Books, vault: Vault, bank: int) -> None:
         self._wallet, self.books, self.vault, self.bank = wallet, books, vault, bank
 
-    async def find_frozen(self, ids: Collection[bytes]) -> dict[bytes, Verdict]:
-        """Return the status of each of these stored payments whose customer is frozen."""
-        frozen = await self.books.run_query(find_frozen_payments, self.vault, self.bank, ids)
+    async def find_frozen(
+        self, ids: Collection[bytes], unsaved: Collection[CustomerPayment] = ()
+    ) -> dict[bytes, Verdict]:
+        """Return the status of each stored or `unsaved` payment whose customer is frozen."""
+        frozen = await self.books.run_query(
+            find_frozen_payments, self.vault, self.bank, ids, None, unsaved
+        )
         return await self.confirm_freezes(frozen)
 
     async def confirm_freezes(self, frozen: Mapping[bytes, set[bytes]]) -> dict[bytes, Verdict]:

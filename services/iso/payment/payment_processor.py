@@ -27,7 +27,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.store.approvals import StoredApproval
 from tallystick.services.db.connections import Database
-from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment
+from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment, SendResults
 from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.payment_status import (
     AWAITS_APPROVAL,
@@ -36,6 +36,7 @@ from tallystick.services.iso.messages.payment_status import (
     PENDING,
     Verdict,
     gateway_rejection_status,
+    ledger_rejection_status,
 )
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals, status_for_approval
 from tallystick.services.iso.payment.approval_stage import ApprovalStage
@@ -48,6 +49,7 @@ from tallystick.services.iso.payment.duplicate_check import (
 )
 from tallystick.services.iso.payment.early_payments import should_accept_early
 from tallystick.services.iso.payment.file_claims import FileClaims
+from tallystick.services.iso.payment.instant_payments import InstantPayments
 from tallystick.services.iso.payment.ledger_status import LedgerStatus, ResolvedPayment
 from tallystick.services.iso.payment.lost_records import LostRecords
 from tallystick.services.iso.payment.network_rules import NetworkRules
@@ -70,7 +72,6 @@ from tallystick.services.iso.payment.value_dates import ValueDates
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Row
-from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.external import run_batch_signing
 
@@ -98,6 +99,7 @@ class Ledger:
     customers: CustomerCheck
     approvals: PaymentApprovals
     transactions: TransactionClaims
+    instant: InstantPayments
 
 
 class PaymentProcessor:
@@ -146,6 +148,8 @@ class PaymentProcessor:
         self._writer = writer
         self._zone = zone
         self._screening = screening
+        screening.is_instant = ledger.instant.has_deadline
+        self._withhold = partial(screening.withhold_rejections, ledger.wallet.account)
         self.screen_rejected = partial(screening.screen_rejected, ledger.wallet.account)
         deliver = None if sender is None else partial(self._deliver_messages, sender)
         self._lost = LostRecords(ledger.wallet, self.statuses, ledger.customers, screening, deliver)
@@ -180,6 +184,7 @@ class PaymentProcessor:
                         if number in digests and verdict.is_final
                     }
                 )
+                self._ledger.instant.count(payments, verdicts, self._wallet.now_ms())
                 yield await self.screen_rejected(payments, verdicts)
 
     async def _check_ids(
@@ -244,16 +249,13 @@ class PaymentProcessor:
             for bank, bank_payments in by_bank.items()
         ]
         jobs.append(self._report_unpaid([*refusals, *unapproved], lookup_ms, report))
-        jobs.append(self._submitter.submit(signed, report))
+        jobs.append(self._ledger.instant.submit(self._submitter, signed, report))
         jobs.append(self._lost.recover(on_ledger, used))
         task = asyncio.create_task(_run_concurrently(jobs))
         task.add_done_callback(lambda _: reports.put_nowait(None))
         try:
             while (verdicts := await reports.get()) is not None:
-                rows = (row for row, _ in payments)
-                yield await self._screening.withhold_rejections(
-                    self._wallet.account, rows, verdicts
-                )
+                yield await self._withhold(payments, verdicts)
             task.result()
         finally:
             task.cancel()
@@ -271,16 +273,14 @@ class PaymentProcessor:
         """Return the status of an unreadable payment, or None if its id is unused."""
         used = await self._ledger.before.find_earlier_transactions([row.key])
         verdicts = {row.number: used[row.key].verdict} if used else {}
-        verdicts = await self._screening.withhold_rejections(self._wallet.account, [row], verdicts)
-        return verdicts.get(row.number)
+        return (await self._withhold([(row, None)], verdicts)).get(row.number)
 
     async def resolve_used_id_statuses(
         self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
     ) -> StatusesByMessage:
         """Return the statuses of payments whose ids are used on the ledger."""
         verdicts = await self.statuses.resolve_statuses(payments, used)
-        rows = (row for row, _ in payments)
-        verdicts = await self._screening.withhold_rejections(self._wallet.account, rows, verdicts)
+        verdicts = await self._withhold(payments, verdicts)
         now_ms = self._wallet.now_ms()
         return {
             row.number: await self._value_dates.add_deadline_warning(
@@ -292,6 +292,8 @@ class PaymentProcessor:
     async def should_accept_early(self, message: Message) -> bool:
         """Return whether to accept a future-dated message. See `early_payments`."""
         ledger = self._ledger
+        if ledger.instant.is_instant(message):  # its value date plays no part
+            return True
         return await should_accept_early(ledger.signing, ledger.before, self._database, message)
 
     def _has_our_signature(self, raw: bytes) -> bool:
@@ -316,6 +318,9 @@ class PaymentProcessor:
         stopped = await self._ledger.restrictions.find_restricted_payers(
             {route.customer for route in routes if route.customer}
         )
+        listed = set[int]()
+        if unsigned and self._ledger.instant.is_enabled:
+            listed = await self._database.read(self._screening.debtors.find_stopped, unsigned)
         for row, message, route, amount in resolved:
             if not _is_instructing_agent(message, self._writer):
                 verdict = gateway_rejection_status(
@@ -328,6 +333,8 @@ class PaymentProcessor:
                 verdict = amount
             elif route.customer in stopped:
                 verdict = stopped[route.customer]
+            elif row.number in listed and not route.original:
+                verdict = ledger_rejection_status(RejectReason.DECLINED)
             elif route.payee == self._wallet.account:
                 verdict = gateway_rejection_status("AC03", RejectReason.SAME_ACCOUNT.sentence)
             else:
@@ -356,6 +363,8 @@ class PaymentProcessor:
         payments = [payment.describe(self._wallet.terms.exponents) for payment in routed]
         customers = self._ledger.customers
         rejections, unsaved = await customers.find_rejections(self._wallet.account, payments)
+        if ids := [item.row.key for item in routed if item.terms.deadline_ms]:  # before any offer
+            rejections |= await self._ledger.restrictions.find_frozen(ids, unsaved.values())
         accepted = []
         for payment in routed:
             if (rejection := rejections.get(payment.row.key)) is None:
@@ -380,16 +389,39 @@ class PaymentProcessor:
     async def _send_payments_to_bank(
         self, bank: int, routed: Sequence[RoutedPayment], lookup_ms: int, report: Report
     ) -> None:
-        """Send, sign, store and submit new payments to one bank.
+        """Send or offer new payments to one bank, and then sign and submit them."""
+        proceed = partial(self._sign_and_submit, bank, lookup_ms, report)
+        instant, is_foreign = self._ledger.instant, bank != self._own_bank
+        instant.warn_if_disabled(routed)
+        offers = [item for item in routed if is_foreign and item.terms.deadline_ms]
+        others = [item for item in routed if not (is_foreign and item.terms.deadline_ms)]
 
-        One that needs approval is only sent and signed. The other steps follow its approval.
+        async def send_messages() -> None:
+            ready, stopped = await self._reserve_returns(others)
+            results: SendResults = {}
+            unsent = [payment for payment in ready if not payment.approval]
+            if self._sender is not None and is_foreign and unsent:
+                deliveries = await self._deliver_messages(self._sender, bank, unsent)
+                results = dict(zip((item.row.key for item in unsent), deliveries, strict=True))
+            await proceed(ready, results, *stopped)
+
+        jobs = [instant.offer(self._wallet.account, offers, proceed)] if offers else []
+        await _run_concurrently([*jobs, send_messages()])
+
+    async def _sign_and_submit(
+        self,
+        bank: int,
+        lookup_ms: int,
+        report: Report,
+        ready: Sequence[RoutedPayment],
+        results: SendResults,
+        *blocked: tuple[PaymentWithRow, Verdict],
+    ) -> None:
+        """Sign, store and submit payments, given the `results` of sending their messages.
+
+        One that needs approval is only signed. The other steps follow its approval.
         """
-        ready, stopped = await self._reserve_returns(routed)
-        results: dict[bytes, Row | DeliveryFailure] = {}
-        unsent = [payment for payment in ready if not payment.approval]
-        if self._sender is not None and bank != self._own_bank and unsent:
-            deliveries = await self._deliver_messages(self._sender, bank, unsent)
-            results = dict(zip((payment.row.key for payment in unsent), deliveries, strict=True))
+        stopped = list(blocked)
         delivered, failed, postponed_ids = [], [], []
         for payment in ready:
             result = results.get(payment.row.key)
@@ -422,7 +454,7 @@ class PaymentProcessor:
         await _run_concurrently(
             [
                 self._report_unpaid(stopped, lookup_ms, report),
-                self._submitter.submit(stored, report, transactions),
+                self._ledger.instant.submit(self._submitter, stored, report, transactions),
             ]
         )
 
@@ -460,17 +492,7 @@ class PaymentProcessor:
         if any(payment.message.order for payment in routed):
             messages = await asyncio.to_thread(self._build_interbank_messages, routed)
         outbound = [
-            OutboundPayment(
-                payment.row.key,
-                self._wallet.account,
-                payment.route.payee,
-                payment.amount.currency,
-                payment.amount.minor,
-                payment.terms.until_ms,
-                message,
-                () if payment.message.order else split_subject_ids(payment.row.people),
-                has_derived_date=bool(payment.message.order or payment.route.original),
-            )
+            payment.to_outbound(self._wallet.account, message)
             for payment, message in zip(routed, messages, strict=True)
             if isinstance(message, Message)
         ]

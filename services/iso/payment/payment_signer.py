@@ -2,6 +2,7 @@
 
 | Condition | Transaction |
 |---|---|
+| an instant payment | a `Transfer` with its deadline, which can neither queue nor be held |
 | protocol level 6 and a settlement account | an `Instruction` that may be queued |
 | protocol level 7 and an account whose role cannot be read | the same, without an earliest time |
 | `may_wait` and protocol level 3 | a `Payment`, which may be held for review |
@@ -21,6 +22,7 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Leg, Payment, Priority, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.messages.execution_dates import find_future_date_error
+from tallystick.services.iso.messages.instant_terms import check_deadline, is_instant
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.messages.queue_terms import (
     NOT_DUE,
@@ -55,6 +57,8 @@ class SigningTerms:
     valid_for_ms: int
     may_hold: bool
     queue: QueueTerms | None = None
+    deadline_ms: int = 0
+    """The deadline of an instant payment, or 0 for any other."""
 
     @property
     def until_ms(self) -> int:
@@ -78,6 +82,7 @@ class PaymentSigner:
     applies instead if it is set.
     """
     allow_past_dates: bool
+    pays_instantly: bool = False
 
     async def compute_terms(
         self, message: Message, asset: str, now_ms: int, approval_ms: int = 0
@@ -89,6 +94,10 @@ class PaymentSigner:
         Raises:
             OperationalError: The protocol level or the calendar cannot be read.
         """
+        if self.pays_instantly and is_instant(message):
+            if isinstance(deadline := check_deadline(message, self.wallet.now_ms()), Verdict):
+                return deadline
+            return SigningTerms(now_ms, self.valid_for_ms, may_hold=False, deadline_ms=deadline)
         rules = await self.rules.get_signing_capabilities(now_ms)
         now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
         hold_ms = self.hold_for_ms if rules.level >= HOLDS_LEVEL else None
@@ -159,6 +168,7 @@ class PaymentSigner:
             terms.valid_for_ms,
         )
         if not terms.may_hold:
-            return wallet.sign(Transfer(*build_envelope(*envelope_args, root), *transfer_args))
+            envelope = build_envelope(*envelope_args, root)
+            return wallet.sign(Transfer(*envelope, *transfer_args, terms.deadline_ms))
         envelope = build_envelope(*envelope_args, ZERO)
         return wallet.sign(Payment(*envelope, *transfer_args, int(Priority.NORMAL), request=root))

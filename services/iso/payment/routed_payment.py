@@ -8,10 +8,12 @@ from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.digest import ZERO
 from tallystick.services.books.database.store.approvals import StoredApproval
 from tallystick.services.books.database.store.customer_payments import CustomerPayment
+from tallystick.services.iso.delivery.sender import OutboundPayment
 from tallystick.services.iso.payment.customer_check import OutgoingPayment
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.store import interbank_store, message_store
+from tallystick.services.iso.store.stored_messages import split_subject_ids
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,20 @@ class RoutedPayment:
         """Return what the check of its customer's limits needs."""
         exponent, may_hold = exponents[self.amount.currency], self.terms.may_hold
         return OutgoingPayment(self.row.key, self.message, self.amount, exponent, may_hold)
+
+    def to_outbound(self, payer: bytes, message: Message) -> OutboundPayment:
+        """Return what the payee's bank is told, given the interbank form of its message."""
+        return OutboundPayment(
+            self.row.key,
+            payer,
+            self.route.payee,
+            self.amount.currency,
+            self.amount.minor,
+            self.terms.deadline_ms or self.terms.until_ms,
+            message,
+            () if self.message.order else split_subject_ids(self.row.people),
+            has_derived_date=bool(self.message.order or self.route.original),
+        )
 
     @property
     def until_ms(self) -> int:

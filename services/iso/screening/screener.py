@@ -38,6 +38,7 @@ from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.message_ids import derive_conflict_key, is_payment_message
 from tallystick.services.iso.messages.payment_status import HELD, REJECTED, Verdict
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
+from tallystick.services.iso.screening.listed_debtors import ListedDebtors
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.services.iso.store.stored_messages import encrypt_messages, split_subject_ids
@@ -63,11 +64,13 @@ class MessageScreening:
         holds_back_hits: bool = False,
     ) -> None:
         self.gate = DeliveryGate(vault, bank, holds_back_hits)
+        self.debtors = ListedDebtors(vault, bank)
         self._holds_back_hits = holds_back_hits
         self._database = database
         self._vault = vault
         self._bank = bank
         self._now_ms = now_ms
+        self.is_instant: Callable[[MessageRow, Message], bool] = lambda _row, _message: False
 
     async def find_undecided(self, payer: bytes, rows: Sequence[MessageRow]) -> set[int]:
         """Return the numbers of the payments that have an open hit, or whose names still await
@@ -87,13 +90,21 @@ class MessageScreening:
         return await self._database.read(read_undecided)
 
     async def withhold_rejections(
-        self, payer: bytes, rows: Iterable[MessageRow], verdicts: dict[int, Verdict]
+        self,
+        payer: bytes,
+        payments: Iterable[tuple[MessageRow, Message | None]],
+        verdicts: dict[int, Verdict],
     ) -> dict[int, Verdict]:
         """Report a rejected payment as held while its screening is undecided, because the payment
-        hub refunds its customer on RJCT. `verdicts` are by message number.
+        hub refunds its customer on RJCT. An instant payment cannot wait for that. `verdicts` are by
+        message number.
         """
         numbers = {number for number, verdict in verdicts.items() if verdict.status == REJECTED}
-        rejected = [row for row in rows if row.number in numbers]
+        rejected = [
+            row
+            for row, message in payments
+            if row.number in numbers and not (message and self.is_instant(row, message))
+        ]
         return verdicts | dict.fromkeys(await self.find_undecided(payer, rejected), HELD)
 
     async def screen_rejected(
@@ -109,7 +120,7 @@ class MessageScreening:
         rejected = [item for item in payments if item[0].number in numbers and not item[0].signed]
         if rejected and (rejected := await self._database.read(self._select_new, payer, rejected)):
             await self._database.write_durably(self.add_attempts, payer, rejected)
-        return await self.withhold_rejections(payer, (row for row, _ in rejected), verdicts)
+        return await self.withhold_rejections(payer, rejected, verdicts)
 
     async def screen_refused(self, payer: bytes, chunks: Iterable[bytes]) -> None:
         """Have the readable payments of a refused file screened as attempts. Their keys depend on

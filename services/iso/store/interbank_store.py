@@ -24,13 +24,14 @@ from tallystick.services.iso.interbank.envelope import (
     Notice,
 )
 from tallystick.services.iso.messages.data_subjects import SubjectsByUetr, resolve_data_subjects
-from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.interbank_tables import IS_OPEN_OFFER, OFFERS, PASSED
 from tallystick.services.iso.store.search_tokens import (
     NO_TOKENS,
     SearchTokens,
     compute_search_tokens,
 )
 from tallystick.services.iso.store.stored_messages import decode_content, split_subject_ids
+from tallystick.services.iso.store.tables import OUTBOX
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.tables import link_records, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault
@@ -323,6 +324,11 @@ def mark_disputed(connection: Connection, keys: Sequence[Key]) -> None:
     _update_rows(connection, unqueued, state=int(State.DISPUTED))
 
 
+def mark_unapplied(connection: Connection, keys: Sequence[Key]) -> None:
+    """Record that these offers were paid late or despite a refusal, and are never delivered."""
+    _update_rows(connection, keys, state=int(State.DISPUTED), until_ms=None)
+
+
 def mark_withheld(connection: Connection, keys: Sequence[Key]) -> None:
     """Record that these messages' payments have settled, and that screening withholds them."""
     _update_rows(connection, keys, state=int(State.WITHHELD))
@@ -362,10 +368,12 @@ def delete_expired(
     """Delete up to `KEYS_PER_QUERY_MAX` messages whose payments expired unsettled, and return the
     count.
 
-    Only deadlines before `before_ms` count. Disputed messages, which are evidence, and those that
-    match `kept` stay.
+    Only deadlines before `before_ms` count. Disputed messages, which are evidence, offers whose
+    status the hub lacks, and those that match `kept` stay.
     """
     is_expired = [PASSED.c.until_ms < before_ms, PASSED.c.state == int(State.PENDING)]
+    is_expired.append(PASSED.c.key.not_in(select(OFFERS.c.key).where(IS_OPEN_OFFER)))
+    is_expired.append(PASSED.c.key.not_in(select(OUTBOX.c.source).filter_by(kind="offers")))
     is_expired += [] if kept is None else [~kept]
     query = select(PASSED.c.key).where(*is_expired).limit(KEYS_PER_QUERY_MAX)
     keys = list(connection.scalars(query.with_for_update()))

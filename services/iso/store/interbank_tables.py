@@ -42,6 +42,31 @@ Index(
 )
 Index("passed_messages_until", PASSED.c.until_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
 
+OFFERS: Final = Table(
+    "instant_offers",
+    STORE,
+    Column("key", LargeBinary, primary_key=True),
+    Column("uetr", String(36), nullable=False),
+    Column("deadline_ms", NUMBER, nullable=False),
+    Column("answered_ms", NUMBER),
+    Column("refusal", String(4)),
+    Column("status", String(4)),
+    Column("ended_ms", NUMBER),
+)
+"""The instant payments that other banks have offered, by the key of their message in `PASSED`.
+
+- `answered_ms`: when the hub answered, or when the payment was found settled without an answer.
+- `refusal`: the hub's reason code, if it refused.
+- `status`: the latest status for the hub: ACWP, ACSC or RJCT. None follows after `ended_ms`.
+"""
+IS_OPEN_OFFER: Final = OFFERS.c.ended_ms.is_(None)
+Index(
+    "instant_offers_open",
+    OFFERS.c.deadline_ms,
+    sqlite_where=IS_OPEN_OFFER,
+    postgresql_where=IS_OPEN_OFFER,
+)
+
 CHECKED_POSITION: Final = Table(
     "passed_position",
     STORE,

@@ -18,9 +18,11 @@ from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.tables import MESSAGES, OUTBOX
 from tallystick.services.personal_data.person_keys import KEY_LIST, batched
 
-Kind = Literal["out", "received", "booked"]
-"""Responses, messages from other banks, and notifications. Each is also the name of a folder."""
-KINDS: Final[tuple[Kind, ...]] = ("out", "received", "booked")
+Kind = Literal["out", "received", "booked", "offers"]
+"""Responses, messages from other banks, notifications, and offers of instant payments with their
+statuses. Each is also the name of a folder.
+"""
+KINDS: Final[tuple[Kind, ...]] = ("out", "received", "booked", "offers")
 
 BOOKINGS_MAX: Final = 5_000
 """Number of booked entries after which no further message is loaded at the same time."""
@@ -45,7 +47,9 @@ _OVERFLOW: Final = (
     select(OUTBOX.c.number).filter_by(kind=bindparam("kind")).offset(bindparam("count")).limit(1)
 )
 _IS_UNOFFERED: Final = exists().where(
-    PASSED.c.key == OUTBOX.c.source, PASSED.c.state == int(State.QUEUED)
+    OUTBOX.c.kind == "received",
+    PASSED.c.key == OUTBOX.c.source,
+    PASSED.c.state == int(State.QUEUED),
 )
 _DELETE: Final = delete(OUTBOX).where(~_IS_UNOFFERED, OUTBOX.c.id.in_(KEY_LIST))
 

@@ -29,7 +29,10 @@ from tallystick.services.books.compliance.screening.stopped_payments import find
 from tallystick.services.books.compliance.screening.tables import HITS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import access_log
-from tallystick.services.books.database.store.customer_payments import load_customer_payments
+from tallystick.services.books.database.store.customer_payments import (
+    CustomerPayment,
+    load_customer_payments,
+)
 from tallystick.services.books.database.tables import id_suffixes
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.personal_data.identifiers import ACCOUNT, NUMBER_MARK
@@ -121,6 +124,7 @@ def find_frozen_payments(
     bank: int,
     ids: Collection[bytes],
     freezes: set[bytes] | None = None,
+    unsaved: Collection[CustomerPayment] = (),
 ) -> dict[bytes, set[bytes]]:
     """Return the `read_freezes` that stop each of these gateway payments, if any do.
 
@@ -142,7 +146,7 @@ def find_frozen_payments(
         if row.status == Status.SETTLED and (row.payer, row.id) not in ordered
     ]
     own_ids = set(ids)
-    for row in load_customer_payments(snapshot.connection, {*ids, *returns}).values():
+    for row in (*load_customer_payments(snapshot.connection, {*ids, *returns}).values(), *unsaved):
         if row.sender is None and row.id in own_ids:
             customers.append((row.id, row.person, row.account))
         elif row.sender is not None and row.id in returns and (row.payer, row.id) not in ordered:

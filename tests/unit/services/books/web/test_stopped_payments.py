@@ -91,7 +91,9 @@ def report_rejection(gateway, raw, screening=None):
     """Return the status that the payment hub gets for a payment that the ledger has rejected."""
     row = SimpleNamespace(number=1, key=decode_canonical(raw).id)
     withhold = (screening or gateway.screening).withhold_rejections
-    return gateway.run(withhold(gateway.account.account, [row], {1: Verdict("RJCT")}))[1].status
+    return gateway.run(withhold(gateway.account.account, [(row, None)], {1: Verdict("RJCT")}))[
+        1
+    ].status
 
 
 def test_confirming_blocks_a_held_payments_amount_and_nothing_else(gateway):

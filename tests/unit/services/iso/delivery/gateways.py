@@ -17,6 +17,7 @@ from typing import Any
 
 from aiohttp import web
 from msgspec import structs
+from prometheus_client import CollectorRegistry
 
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
@@ -35,8 +36,10 @@ from tallystick.services.iso.delivery.inbound_delivery import (
 )
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.delivery.lost_messages import LostMessages
+from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.peer_client import PATH
+from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.delivery.receiver import EnvelopeReceiver
 from tallystick.services.iso.delivery.root_keys import RootKeys
 from tallystick.services.iso.delivery.sender import InterbankSender, OutboundPayment
@@ -46,6 +49,7 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
     encode_descriptor,
 )
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
+from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.store.interbank_store import Row, upsert_rows
 from tallystick.services.personal_data.identifiers import iban_identifier
@@ -98,7 +102,8 @@ class GatewayHarness:
         """The URL of the books database. If empty, an SQLite file is used."""
         self.is_shard = False
         """Whether its books database has only this bank."""
-        self.holds_back_hits = False
+        self.holds_back_hits = self.is_instant = False
+        self.uses_folders = True
         self._indexed_height = 0
         folder.mkdir(parents=True)
         self.tls = create_tls_identity("hub", folder / "tls.key", folder / "tls.crt")
@@ -132,6 +137,12 @@ class GatewayHarness:
         self.descriptors = DescriptorStore(self.database, digester, FakeRootKeys(ledger), clock)
         self.sender = StoringSender(local_gateway, self.descriptors, self.database, self.vault)
         gate = DeliveryGate(self.vault, self.bank, self.holds_back_hits)
+        self.outbox = Outbox(self.database, clock, self.folder if self.uses_folders else None)
+        metrics = GatewayMetrics(CollectorRegistry(), self.database, clock)
+        parts = self.database, self.vault, self.bank, self.outbox, gate, metrics, clock
+        self.offers = ReceivedOffers(*parts, self.is_instant)
+        writer = RespondingBank("BANKFRPPXXX", None, None, None)
+        self.statuses = OfferStatuses(self.books, self.offers, writer)
         self.receiver = EnvelopeReceiver(
             local_gateway,
             self.descriptors,
@@ -139,18 +150,17 @@ class GatewayHarness:
             self.vault,
             self._look_up_accounts,
             self.sender,
-            gate,
+            self.offers,
             clock,
         )
         self.lost_messages = LostMessages(
             self.books, self.vault, self.sender, self.bank, 5, (), clock
         )
-        self.outbox = Outbox(self.database, clock, self.folder)
         self.delivery = InboundDelivery(
             self.books,
             self.vault,
             self.outbox,
-            RespondingBank("BANKFRPPXXX", None, None, None),
+            writer,
             self.disputed.append,
             gate,
             clock,

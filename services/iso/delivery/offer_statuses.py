@@ -1,0 +1,228 @@
+"""Gives the payee's hub the outcome of each offer, which follows only from the bank's own books.
+
+A prepared block keeps its timestamp through an outage, so no clock shows that a payment has failed.
+Only a block after the deadline does, if no earlier block is missing.
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final
+
+import structlog
+from sqlalchemy import Connection, and_
+
+from tallystick.common.errors import OperationalError
+from tallystick.network.iso20022 import status_writer
+from tallystick.network.iso20022.header_writer import RespondingBank
+from tallystick.network.iso20022.values import AskedPayment
+from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
+from tallystick.network.wire.errors import Refused
+from tallystick.services.books.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.tables import id_suffixes
+from tallystick.services.db.changes import Topic
+from tallystick.services.iso.delivery.outbox import BATCH_MAX, Contents
+from tallystick.services.iso.delivery.received_offers import ReceivedOffers
+from tallystick.services.iso.interbank.app_header import header_from_wire
+from tallystick.services.iso.messages import instant_terms
+from tallystick.services.iso.messages.bank_codes import is_same_bank
+from tallystick.services.iso.messages.message_ids import response_message_id
+from tallystick.services.iso.messages.payment_log import log_payment
+from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, SETTLED, Verdict
+from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
+from tallystick.services.iso.screening.unapplied_credits import (
+    derive_received_key,
+    select_without_message,
+)
+from tallystick.services.iso.store import interbank_store, offer_store
+from tallystick.services.iso.store.interbank_store import Key, Side, State
+from tallystick.services.iso.store.interbank_tables import OFFERS, PASSED
+from tallystick.services.iso.store.offer_store import Offer, to_offer_entry
+from tallystick.services.iso.store.outbox_store import OutboxEntry
+from tallystick.services.iso.store.stored_messages import decrypt_intact
+
+INTERVAL_S_MIN: Final = 0.05
+"""Shortest interval between two passes."""
+IDLE_POLL_S: Final = 30.0
+RETRY_DELAY_S: Final = 0.5
+EARLIEST_BLOCK_MS: Final = 300_000
+"""How long before its deadline a payment's block can be dated, if block time lags."""
+
+NOT_POSTED: Final = Verdict(
+    "ACWP", None, "The payment has settled. Credit no customer until its message arrives."
+)
+_UNDECIDED: Final = Verdict(PENDING, None, "The outcome of the payment is not known yet.")
+_DELIVERED: Final = State.QUEUED, State.ENDED
+
+log = structlog.get_logger("iso")
+
+
+class OfferStatuses:
+    """Decides one bank's offers, and builds the outbox messages of the kind `offers`."""
+
+    def __init__(self, books: Books, offers: ReceivedOffers, writer: RespondingBank) -> None:
+        self._books, self.offers, self._writer = books, offers, writer
+        offers.outbox.register("offers", self._load_contents)
+
+    async def run(self) -> None:
+        """Report statuses until cancelled."""
+        database = self._books.database
+        progress = database.watch(Topic.BLOCK, Topic.OUTBOX)  # an empty block can decide too
+        arrivals = database.watch(*[Topic.PEER_MESSAGES] * self.offers.is_enabled)
+        while True:
+            try:
+                if await database.read(offer_store.list_open_offers, 1):
+                    await self.report_due()
+                    await progress.wait(interval_s=INTERVAL_S_MIN)
+                else:
+                    await arrivals.wait(IDLE_POLL_S, INTERVAL_S_MIN)
+            except (OperationalError, Refused, OSError) as error:
+                log.debug("cannot report the statuses of offers; will retry", why=str(error))
+                await asyncio.sleep(RETRY_DELAY_S)
+
+    async def report_due(self) -> int:
+        """Add the statuses that the books show by now to the outbox, and return their count."""
+        keys_by_status = await self._books.run_query(self._decide_offers)
+        reported: list[Offer] = []
+
+        def record_statuses(connection: Connection) -> list[OutboxEntry]:
+            reported.clear()
+            for status, keys in keys_by_status.items():
+                ended_ms = None if status == NOT_POSTED.status else self.offers.clock_ms()
+                changed = offer_store.record_status(connection, keys, status, ended_ms)
+                reported.extend(changed if status else ())
+            return [to_offer_entry(offer.key, offer.status) for offer in reported]
+
+        if keys_by_status:
+            await self.offers.outbox.add("offers", record_statuses)
+        for offer in reported:
+            if (verdict := _describe_status(offer)) is not NOT_POSTED:  # only the hub may see that
+                self.offers.metrics.count_offer(offer)
+                log_payment("offer ended", offer.key.id, status=offer.status, reason=verdict.reason)
+        return len(reported)
+
+    def _decide_offers(self, snapshot: ReadSnapshot) -> dict[str | None, list[Key]]:
+        """Return the offers whose status changes. Under None are those that get no further one,
+        because their message is erased or their payment was returned.
+        """
+        is_past_deadline = and_(
+            OFFERS.c.status.is_(None),
+            OFFERS.c.deadline_ms < snapshot.as_of.time_ms,
+            *(~OFFERS.c.deadline_ms.between(*period) for period in _list_unknown_periods(snapshot)),
+        )
+        has_ended = PASSED.c.until_ms.is_(None) | (PASSED.c.state == int(State.QUEUED))
+        connection = snapshot.connection
+        offers = offer_store.list_open_offers(connection, BATCH_MAX, is_past_deadline | has_ended)
+        rows = interbank_store.fetch_rows(connection, [offer.key for offer in offers])
+        paid = self._find_paid(
+            snapshot, [row for row in rows.values() if row.state not in _DELIVERED]
+        )
+        keys_by_status = defaultdict[str | None, list[Key]](list)
+        for offer in offers:
+            status: str | None
+            if (row := rows.get(offer.key)) is not None and row.state in _DELIVERED:
+                status = SETTLED
+            elif row is None or offer.status is not None or offer.key not in paid:
+                status = None
+            elif not paid[offer.key]:
+                status = REJECTED
+            elif row.state is State.WITHHELD:
+                status = NOT_POSTED.status
+            else:  # `inbound_delivery` has yet to see the payment
+                continue
+            keys_by_status[status].append(offer.key)
+        return keys_by_status
+
+    def _find_paid(
+        self, snapshot: ReadSnapshot, rows: Sequence[interbank_store.Row]
+    ) -> dict[Key, bool]:
+        """Return whether each readable message was paid as offered, in time and unless refused."""
+        if not rows:
+            return {}
+        vault, payments = self.offers.vault, snapshot.tables.payments.c
+        has_root = payments.request.in_([row.root for row in rows])
+        legs = read_credit_legs(snapshot, self.offers.bank, has_root)
+        applied = set(legs) - set(select_without_message(snapshot, vault, legs))
+        paid = set(map(derive_received_key, applied))
+        messages = decrypt_intact(partial(interbank_store.decrypt_messages, vault), rows)
+        return {row.key: row.key in paid for row, message in messages if message}
+
+    def find_status(self, snapshot: ReadSnapshot, asked: AskedPayment) -> Verdict | None:
+        """Answer a status request for an incoming instant payment. Return None for any other."""
+        if asked.acceptance_time is None:
+            return None
+        deadline_ms = instant_terms.compute_deadline_ms(asked.acceptance_time)
+        ids = list_attempt_ids(derive_payment_id("pacs.008", get_ledger_uetr(asked.original)))
+        keys = [Key(Side.RECEIVED, bank.id, id_) for bank in snapshot.banks for id_ in ids]
+        stored = offer_store.fetch_offers(snapshot.connection, keys).values()
+        offers = [offer for offer in stored if offer.status or offer.ended_ms is None]
+        if matches := [offer for offer in offers if offer.deadline_ms == deadline_ms]:
+            return _describe_status(min(matches, key=lambda offer: offer.status == REJECTED))
+        # The hub of a payer asks in the same way, and its payment's id would still be unused.
+        agents = asked.original.debtor_agent, asked.creditor_agent
+        is_own = [is_same_bank(agent, self._writer.agent) for agent in agents]
+        if not self.offers.is_enabled or is_own != [False, True]:
+            return None
+        has_uetr = snapshot.tables.payments.c.id_end.in_(id_suffixes(ids))
+        legs = [
+            leg for leg in read_credit_legs(snapshot, self.offers.bank, has_uetr) if leg.id in ids
+        ]
+        times_ms = offer_store.read_block_times(snapshot, [leg.position for leg in legs])
+        if offers or interbank_store.existing_keys(snapshot.connection, keys):
+            return Verdict(PENDING, None, "This payment was not offered with this AccptncDtTm.")
+        if any(time_ms <= deadline_ms for time_ms in times_ms.values()):
+            return NOT_POSTED
+        periods = (snapshot.as_of.time_ms, deadline_ms), *_list_unknown_periods(snapshot)
+        is_unknown = any(first_ms <= deadline_ms <= last_ms for first_ms, last_ms in periods)
+        return _UNDECIDED if is_unknown else instant_terms.NOT_SETTLED
+
+    async def _load_contents(self, entries: Sequence[OutboxEntry]) -> Contents:
+        return await self._books.database.read(self._build_files, entries)
+
+    def _build_files(self, connection: Connection, entries: Sequence[OutboxEntry]) -> Contents:
+        """Return the entries' files. An outdated offer or status has none."""
+        keys = {entry: interbank_store.decode_key(entry.source) for entry in entries}
+        offers = offer_store.fetch_offers(connection, keys.values())
+        rows = list(interbank_store.fetch_rows(connection, list(offers)).values())
+        decrypt = partial(interbank_store.decrypt_payments, self.offers.vault)
+        payments = {row.key: payment for row, payment in decrypt_intact(decrypt, rows) if payment}
+        files: dict[OutboxEntry, bytes | None] = dict.fromkeys(entries)
+        for entry, key in keys.items():
+            if key not in payments or entry.id != to_offer_entry(key, offers[key].status).id:
+                continue
+            offer, (payment, message) = offers[key], payments[key]
+            header = header_from_wire(payment.head, payment.name)
+            now = datetime.fromtimestamp(entry.added_ms / 1_000, UTC)
+            message_id = response_message_id(key.raw, offer.status or "offer")
+            if offer.status is not None:
+                verdict, message = _describe_status(offer), replace(message, header=header)
+                status = verdict.status, verdict.reason, verdict.text
+                files[entry] = status_writer.build_payment_status_report(
+                    self._writer, message, None, *status, now, message_id
+                )
+            elif offer.answered_ms is None and instant_terms.can_answer(
+                offer.deadline_ms, self.offers.clock_ms()
+            ):
+                files[entry] = status_writer.build_forwarded_file(
+                    self._writer, payment.document, header, now, message_id
+                )
+        return files
+
+
+def _describe_status(offer: Offer) -> Verdict:
+    if offer.status == SETTLED:
+        return Verdict(SETTLED)
+    if offer.status != REJECTED:
+        return NOT_POSTED if offer.status else _UNDECIDED
+    if offer.refusal:
+        return Verdict(REJECTED, offer.refusal, instant_terms.REFUSED_TEXT)
+    return instant_terms.NO_ANSWER if offer.answered_ms is None else instant_terms.NOT_SETTLED
+
+
+def _list_unknown_periods(snapshot: ReadSnapshot) -> list[tuple[int, int]]:
+    """Return the ranges of the deadlines whose payments may be in a gap, even an accepted one."""
+    return [(gap.begin_ms, gap.end_ms + EARLIEST_BLOCK_MS) for gap in snapshot.gaps]

@@ -1,0 +1,259 @@
+"""Passes other banks' offers of instant payments to the payment hub, and records its answers.
+
+`receiver` stores an offer like any message, but withholds the acknowledgement until the hub has
+accepted and screening has finished. The result of screening plays no part, so the payer's bank
+cannot learn it. `offer_statuses` reports the outcome, and `offer_sender` is the other side.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+from msgspec import structs
+from sqlalchemy import Connection, select
+
+from tallystick.common.errors import OperationalError
+from tallystick.network.iso20022.business_rules import NO_TRANSACTION_IDS
+from tallystick.network.iso20022.message_commitment import message_root
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.values import CustomerTransfer, PaymentIds, StatusReport
+from tallystick.services.books.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.books.compliance.screening.hits import holds_back_hits
+from tallystick.services.books.compliance.screening.lists import read_current_digest
+from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.outbox import Outbox
+from tallystick.services.iso.interbank import bounds
+from tallystick.services.iso.interbank.envelope import (
+    AWAITS_ANSWER,
+    OFFER,
+    OFFER_DEFERRED,
+    AnnouncedPayment,
+    RejectedMessage,
+)
+from tallystick.services.iso.interbank.message_validation import build_rejection
+from tallystick.services.iso.messages import instant_terms
+from tallystick.services.iso.messages.message_ids import get_uetr, list_message_keys
+from tallystick.services.iso.messages.payment_log import log_payment
+from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, Verdict
+from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.screening.delivery_gate import DeliveryGate
+from tallystick.services.iso.store import interbank_store, offer_store
+from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
+from tallystick.services.iso.store.offer_store import Offer, to_offer_entry
+from tallystick.services.iso.store.outbox_store import add_entries
+from tallystick.services.iso.store.search_tokens import compute_text_tokens
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.vault import Vault
+
+ACCEPTING_STATUSES: Final = ("ACCP", "ACTC", "ACWP")
+_INVALID: Final = Verdict(REJECTED, "FF01", "The offer does not match its message.")
+_DEFERRED: Final = Verdict(PENDING, None, OFFER_DEFERRED)
+
+log = structlog.get_logger("iso")
+
+Rejections = dict[bytes, RejectedMessage]
+
+
+def to_plain_message(payment: AnnouncedPayment, now_ms: int) -> AnnouncedPayment:
+    """Return an offer as it is validated and stored. Its screening result outlasts its deadline."""
+    if payment.name != OFFER:
+        return payment
+    return structs.replace(payment, name="pacs.008.001.08", until_ms=now_ms + bounds.CLOCK_MS)
+
+
+@dataclass(slots=True)
+class ReceivedOffers:
+    """The offers to one bank. Without `is_enabled`, new ones are refused."""
+
+    database: Database
+    vault: Vault
+    bank: int
+    outbox: Outbox
+    gate: DeliveryGate
+    metrics: GatewayMetrics
+    clock_ms: Callable[[], int]
+    is_enabled: bool
+
+    def check(
+        self,
+        snapshot: ReadSnapshot,
+        sender: int,
+        payments: Sequence[tuple[AnnouncedPayment, Message]],
+        deadlines_ms: Mapping[bytes, int],
+    ) -> tuple[list[Offer], Rejections]:
+        """Return the offers to store for an envelope's valid payments, and the rejections.
+
+        `deadlines_ms` has the announced deadline of each payment that came as an offer.
+        """
+        instant = {
+            Key(Side.RECEIVED, sender, item.payment): (item, message)
+            for item, message in payments
+            if item.payment in deadlines_ms or instant_terms.is_instant(message)
+        }
+        stored = offer_store.fetch_offers(snapshot.connection, instant)
+        known = interbank_store.existing_keys(snapshot.connection, list(stored))
+        offers, verdicts, new_ids = {}, {}, {}
+        for key, (item, message) in instant.items():
+            deadline_ms = instant_terms.read_deadline_ms(message) or 0
+            if key in stored:  # as a plain message, it would be acknowledged without an answer
+                if key.id not in deadlines_ms or key not in known:
+                    verdicts[key] = instant_terms.NO_ANSWER
+            elif key.id not in deadlines_ms:
+                if self.is_enabled and self._has_settled(snapshot, item, message, deadline_ms):
+                    offers[key] = Offer(key, get_uetr(message) or "", deadline_ms, self.clock_ms())
+            elif verdict := self._find_error(key, message, deadlines_ms[key.id]):
+                verdicts[key] = verdict
+            elif isinstance(message.content, CustomerTransfer):
+                offers[key] = Offer(key, get_uetr(message) or "", deadline_ms)
+                new_ids[key] = message.content.ids
+        verdicts |= dict.fromkeys(self._find_ambiguous(snapshot.connection, new_ids), _DEFERRED)
+        return [offers[key] for key in offers if key not in verdicts], _to_rejections(verdicts)
+
+    def add(self, connection: Connection, offers: Sequence[Offer]) -> None:
+        """Store offers and add them to the outbox."""
+        offer_store.add_offers(connection, offers)
+        add_entries(connection, (to_offer_entry(offer.key) for offer in offers), self.clock_ms())
+
+    async def publish(self) -> None:
+        """Write the files of new offers, if the hub reads a folder."""
+        with suppress(OperationalError, OSError):  # the outbox retries, and logs the error
+            await self.outbox.flush("offers")
+
+    def read_answers(
+        self, connection: Connection, sender: int, ids: Collection[bytes]
+    ) -> tuple[list[Row], Rejections]:
+        """Return the messages of the offers that may be acknowledged, and the others' replies."""
+        keys = [Key(Side.RECEIVED, sender, id_) for id_ in ids]
+        verdicts, accepted = dict.fromkeys(keys, _DEFERRED), []
+        for key, offer in offer_store.fetch_offers(connection, keys).items():
+            verdicts[key] = Verdict(PENDING, None, AWAITS_ANSWER)
+            if offer.refusal:
+                verdicts[key] = Verdict(REJECTED, offer.refusal, instant_terms.REFUSED_TEXT)
+            elif not instant_terms.can_answer(offer.deadline_ms, self.clock_ms()):
+                verdicts[key] = instant_terms.NO_ANSWER
+            elif offer.answered_ms is not None:
+                accepted.append(key)
+        rows = list(interbank_store.fetch_rows(connection, accepted).values())
+        rows = self._select_screened(connection, rows)
+        for row in rows:
+            del verdicts[row.key]
+        return rows, _to_rejections(verdicts)
+
+    async def record_answers(self, reports: Sequence[StatusReport]) -> None:
+        """Durably record the hub's answers. Late, repeated and unrelated ones change nothing."""
+        answers = [answer for report in reports for answer in _iter_answers(report)]
+        now_ms, ignored = self.clock_ms(), sum(len(report.payments) or 1 for report in reports)
+        for batch in batched(answers):
+            for offer in await self.database.write_durably(self._store_answers, batch, now_ms):
+                event = "offer refused" if offer.refusal else "offer accepted"
+                log_payment(event, offer.key.id, bank=offer.key.bank, reason=offer.refusal)
+                accepted_ms = offer.deadline_ms - instant_terms.SETTLE_WITHIN_MS
+                self.metrics.offer_answer_s.observe(max(0, now_ms - accepted_ms) / 1_000)
+                ignored -= 1
+        if ignored:
+            log.warning(
+                "pacs.002 ignored: it is late or repeated, names no open offer by UETR or TxId, or "
+                "has a status other than ACCP, ACTC, ACWP and RJCT",
+                count=ignored,
+            )
+
+    def _store_answers(
+        self, connection: Connection, answers: Sequence[tuple[PaymentIds, str | None]], now_ms: int
+    ) -> list[Offer]:
+        offers = self._index_undecided(connection, [ids for ids, _ in answers])
+        refusals: dict[Key, str | None] = {}
+        for ids, refusal in answers:
+            names = [ids.uetr] if ids.uetr else self._compute_tokens(ids.transaction)
+            named = [offer for name in names for offer in offers[name]]
+            # Another bank may use the same TxId, so a late answer could concern an earlier offer.
+            if not ids.uetr and (tokens := self._compute_tokens(ids.end_to_end)):
+                named = [offer for offer in named if offer.end_to_end_token in tokens]
+            if len(named) == 1:
+                refusals.setdefault(named[0].key, refusal)
+        answered = []
+        for code in set(refusals.values()):
+            keys = [key for key in refusals if refusals[key] == code]
+            answered += offer_store.record_answer(connection, keys, code, now_ms)
+        return answered
+
+    def _select_screened(self, connection: Connection, rows: list[Row]) -> list[Row]:
+        """Return the messages that no longer await a screening result, whatever it is."""
+        if not (rows and holds_back_hits(connection, self.bank)):
+            return rows
+        digest = read_current_digest(connection, self.bank)
+        query = select(REQUESTS.c.commitment).filter_by(is_screened=True, lists=digest)
+        has_root = REQUESTS.c.commitment.in_([row.root for row in rows])
+        roots = set(connection.scalars(query.where(has_root)))
+        # After settlement, only a message with a hit still has its request.
+        return [row for row in rows if row.root in roots or row.state is not State.PENDING]
+
+    def _find_error(self, key: Key, message: Message, announced_ms: int) -> Verdict | None:
+        if not self.is_enabled:
+            return instant_terms.NOT_SUPPORTED
+        deadline = instant_terms.check_deadline(message, self.clock_ms(), clocks=2)
+        if isinstance(deadline, Verdict):
+            return deadline
+        is_valid = instant_terms.is_instant(message) and key.id in list_message_keys(message)
+        return None if is_valid and deadline == announced_ms else _INVALID
+
+    def _has_settled(
+        self, snapshot: ReadSnapshot, item: AnnouncedPayment, message: Message, deadline_ms: int
+    ) -> bool:
+        """Return whether a message, which a restore has lost, was paid by its deadline."""
+        root = message_root(item.salt, message.content_hash)
+        legs = read_credit_legs(snapshot, self.bank, snapshot.tables.payments.c.request == root)
+        times_ms = offer_store.read_block_times(snapshot, [leg.position for leg in legs])
+        return bool(times_ms) and max(times_ms.values()) <= deadline_ms
+
+    def _find_ambiguous(self, connection: Connection, new: Mapping[Key, PaymentIds]) -> list[Key]:
+        """Return the new offers whose answers could not be told from those of undecided ones."""
+        used = set(self._index_undecided(connection, new.values()) if new else ())
+        ambiguous = []
+        for key, ids in new.items():
+            names = {*self._compute_tokens(ids.transaction), *filter(None, [ids.uetr])}
+            if used & names:
+                ambiguous.append(key)
+            used |= names
+        return ambiguous
+
+    def _index_undecided(
+        self, connection: Connection, payments: Collection[PaymentIds]
+    ) -> dict[object, list[offer_store.OpenOffer]]:
+        """Return the undecided offers that share an id with these, by UETR and `TxId` token."""
+        uetrs = [ids.uetr for ids in payments if ids.uetr]
+        tokens = [token for ids in payments for token in self._compute_tokens(ids.transaction)]
+        offers = defaultdict[object, list[offer_store.OpenOffer]](list)
+        for offer in offer_store.find_undecided(connection, uetrs, tokens):
+            offers[offer.uetr].append(offer)
+            offers[offer.transaction_token].append(offer)
+        return offers
+
+    def _compute_tokens(self, id_: str | None) -> tuple[bytes, ...]:
+        return compute_text_tokens(self.vault, id_) if id_ and id_ not in NO_TRANSACTION_IDS else ()
+
+
+def _to_rejections(verdicts: Mapping[Key, Verdict]) -> Rejections:
+    return {
+        key.id: build_rejection(key.id, verdict.reason or "", verdict.text or "")
+        for key, verdict in verdicts.items()
+    }
+
+
+def _iter_answers(report: StatusReport) -> Iterator[tuple[PaymentIds, str | None]]:
+    """Yield the ids of each payment that a report answers, with the reason code if it refuses."""
+    groups = {group.message_id: group for group in report.groups}
+    only_id = report.groups[0].message_id if len(report.groups) == 1 else ""
+    for payment in report.payments:
+        group = groups.get(payment.original.message_id or only_id)
+        status = payment.status or (group and group.status)
+        if status in ACCEPTING_STATUSES:
+            yield payment.original.ids, None
+        elif status == REJECTED:
+            reasons = *payment.reasons, *(group.reasons if group else ())
+            code = next((reason.code for reason in reasons if reason.code), None)
+            yield payment.original.ids, instant_terms.normalize_refusal_code(code)

@@ -1,0 +1,108 @@
+"""Recognizes an instant payment, and derives its deadlines from its acceptance time.
+
+Both banks read them from the message that the payment commits to, so no resend or restore can move
+them. A time without an offset is in UTC, because the banks' time zones may differ.
+"""
+
+import re
+from datetime import UTC, date
+from typing import Final
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.services.iso.messages.execution_dates import to_unix_ms
+from tallystick.services.iso.messages.payment_status import Verdict, gateway_rejection_status
+
+SETTLE_WITHIN_MS: Final = 8_000
+"""Block time from `AccptncDtTm` to the deadline."""
+ANSWER_MARGIN_MS: Final = 1_000
+"""How long before the deadline the payee's hub must have answered."""
+CLOCK_LEAD_MS_MAX: Final = 1_000
+"""How far a hub's clock may be ahead of its gateway's, and that one ahead of another gateway's."""
+FINAL_WITHIN_S: Final = 10
+"""The time within which both hubs normally have their final status."""
+
+NO_ANSWER: Final = gateway_rejection_status(
+    "AB05", "The payee's bank did not accept the instant payment in time."
+)
+NOT_SETTLED: Final = gateway_rejection_status(
+    "AB03", "The instant payment did not settle by its deadline."
+)
+NOT_SUPPORTED: Final = gateway_rejection_status(
+    "CNOR", "The payee's bank does not accept instant payments."
+)
+NEEDS_APPROVAL: Final = gateway_rejection_status(
+    "AM14", "The instant payment exceeds what the gateway's key may pay without an approval."
+)
+REFUSED_TEXT: Final = "The payee's bank refused the instant payment."
+_NO_TIME: Final = gateway_rejection_status("FF01", "An instant payment requires AccptncDtTm.")
+_CHECK_TIME: Final = "Check the sender's clock and the UTC offset."
+_IN_FUTURE: Final = gateway_rejection_status("DT01", f"AccptncDtTm is in the future. {_CHECK_TIME}")
+_TOO_OLD: Final = gateway_rejection_status(
+    "AB06", f"AccptncDtTm is more than 7 seconds ago. {_CHECK_TIME}"
+)
+
+_RESERVED_CODES: Final = ("TM01", "ED05", "AM05", "AG03")
+"""The payer's gateway would take these to allow another attempt, or to concern another payment."""
+_ACCEPTANCE_TIME: Final = re.compile(rb"<AccptncDtTm>([^<]*)<")
+_INSTANT_CODE: Final = re.compile(rb">\s*INST\s*<")
+
+
+def is_instant(message: Message) -> bool:
+    """Return whether a message is a pacs.008 with the local instrument `INST`."""
+    return is_instant_document(message.name, message.canonical)
+
+
+def is_instant_document(name: str, canonical: bytes) -> bool:
+    """Like `is_instant`. The transaction's local instrument overrides that of the group header."""
+    if not name.startswith("pacs.008"):
+        return False
+    return _get_terms(canonical).rpartition(b"<LclInstrm>")[2].startswith(b"<Cd>INST</Cd>")
+
+
+def is_time_critical(file: bytes) -> bool:
+    """Return whether unparsed XML seems to contain an instant payment or the answer to an offer.
+    A recall never counts, because it must not overtake its payment.
+    """
+    text = file.replace(b"\0", b"")  # UTF-16
+    has_payment = b"FIToFICstmrCdtTrf" in text and _INSTANT_CODE.search(text) is not None
+    return (has_payment or b"FIToFIPmtStsRpt" in text) and b"FIToFIPmtCxlReq" not in text
+
+
+def read_deadline_ms(message: Message) -> int | None:
+    """Return the last block time at which an instant payment can settle, if it states its time."""
+    match = _ACCEPTANCE_TIME.search(_get_terms(message.canonical))
+    return None if match is None else compute_deadline_ms(match[1].decode())
+
+
+def compute_deadline_ms(acceptance_time: str) -> int:
+    """Return the deadline for a valid `AccptncDtTm`."""
+    day, _, time_of_day = acceptance_time.strip().partition("T")
+    return to_unix_ms(date.fromisoformat(day), time_of_day, UTC) + SETTLE_WITHIN_MS
+
+
+def check_deadline(message: Message, now_ms: int, clocks: int = 1) -> int | Verdict:
+    """Return an instant payment's deadline, or why it cannot be offered at `now_ms`.
+
+    `clocks` is the number of systems that the message has come through.
+    """
+    if (deadline_ms := read_deadline_ms(message)) is None:
+        return _NO_TIME
+    if deadline_ms - SETTLE_WITHIN_MS > now_ms + clocks * CLOCK_LEAD_MS_MAX:
+        return _IN_FUTURE
+    return deadline_ms if can_answer(deadline_ms, now_ms) else _TOO_OLD
+
+
+def can_answer(deadline_ms: int, now_ms: int) -> bool:
+    """Return whether the payee's hub may still answer an offer."""
+    return now_ms <= deadline_ms - ANSWER_MARGIN_MS
+
+
+def normalize_refusal_code(code: str | None) -> str:
+    """Return the reason code that both hubs get for a refusal, by default MS03."""
+    is_valid = code is not None and re.fullmatch("[A-Z0-9]{4}", code)
+    return code if code and is_valid and code not in _RESERVED_CODES else "MS03"
+
+
+def _get_terms(canonical: bytes) -> bytes:
+    """Return the start of a pacs.008, which excludes the arbitrary XML of supplementary data."""
+    return canonical.partition(b"<ChrgBr>")[0]

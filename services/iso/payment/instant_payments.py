@@ -1,0 +1,128 @@
+"""The steps in which an outgoing instant payment differs from an ordinary one.
+
+It is offered before it is signed, and races with a marker once its deadline has passed. The clock
+only decides when to send that marker. The transaction that takes the id decides the status.
+"""
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+
+import structlog
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.wire.transactions import Transfer
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.iso.delivery.offer_sender import OfferSender
+from tallystick.services.iso.delivery.sender import DeliveryFailure, SendResults
+from tallystick.services.iso.messages import instant_terms
+from tallystick.services.iso.metrics import GatewayMetrics
+from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Report, StatusesByMessage
+from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
+from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.store.message_store import MessageRow
+from tallystick.wallet.core.signed_transaction import Signed
+
+log = structlog.get_logger("iso")
+
+
+@dataclass(frozen=True, slots=True)
+class InstantPayments:
+    """One gateway's instant payments. Without `is_enabled`, they are paid like any other."""
+
+    is_enabled: bool
+    sender: OfferSender | None
+    metrics: GatewayMetrics
+
+    def is_instant(self, message: Message) -> bool:
+        """Return whether a new message is paid as an instant payment."""
+        return self.is_enabled and instant_terms.is_instant(message)
+
+    def has_deadline(self, row: MessageRow, message: Message) -> bool:
+        """Like `is_instant`. A signed payment keeps its form if the setting changes."""
+        if row.signed is None or not instant_terms.is_instant(message):
+            return self.is_instant(message)
+        return isinstance(signed := decode(row.signed), Transfer) and signed.settle_by_ms > 0
+
+    def warn_if_disabled(self, payments: Sequence[RoutedPayment]) -> None:
+        """Log the instant payments that are about to be paid without a deadline."""
+        for payment in () if self.is_enabled else payments:
+            if instant_terms.is_instant(payment.message):
+                event = "an INST payment is paid without a deadline; set instant = true"
+                log.warning(event, payment=payment.row.key.hex())
+
+    def count(
+        self, payments: Sequence[PaymentWithRow], verdicts: StatusesByMessage, now_ms: int
+    ) -> None:
+        """Record how long the instant payments among these took to their final statuses."""
+        for row, message in payments if self.is_enabled else ():
+            verdict = verdicts.get(row.number)
+            if verdict and verdict.is_final and self.is_instant(message):
+                elapsed_s = max(0, now_ms - row.came_ms) / 1_000
+                self.metrics.instant_s.labels(verdict.status).observe(elapsed_s)
+
+    async def offer(
+        self,
+        payer: bytes,
+        payments: Sequence[RoutedPayment],
+        proceed: Callable[[list[RoutedPayment], SendResults], Coroutine[object, object, None]],
+    ) -> None:
+        """Offer payments to one bank, and `proceed` with each as soon as it has its answer."""
+        by_id = {payment.row.key: payment for payment in payments}
+        if self.sender is None:
+            failure = DeliveryFailure("CNOR", "An instant payment requires hand_over = true.")
+            await proceed(list(payments), dict.fromkeys(by_id, failure))
+            return
+        outbound = [payment.to_outbound(payer, payment.message) for payment in payments]
+        tasks = []
+        try:
+            async with aclosing(self.sender.offer(payments[0].route.bank, outbound)) as answers:
+                async for results in answers:
+                    answered = [payment for id_, payment in by_id.items() if id_ in results]
+                    tasks.append(asyncio.create_task(proceed(answered, results)))
+            await asyncio.gather(*tasks)
+        finally:
+            for task in tasks:
+                task.cancel()
+
+    async def submit(
+        self,
+        submitter: PaymentSubmitter,
+        payments: Sequence[PaymentWithRow],
+        report: Report,
+        new: Sequence[Signed] = (),
+    ) -> None:
+        """Submit payments, and a marker for each instant one without an outcome at its deadline."""
+        deadlines_ms = {
+            row.number: instant_terms.read_deadline_ms(message) or 0
+            for row, message in payments
+            if self.has_deadline(row, message)
+        }
+        if not deadlines_ms:
+            await submitter.submit(payments, report, new)
+            return
+        undecided = {payment[0].number: payment for payment in payments}
+
+        def report_once(verdicts: StatusesByMessage) -> None:
+            report({number: verdicts[number] for number in verdicts if number in undecided})
+            for number in (number for number in verdicts if verdicts[number].is_final):
+                undecided.pop(number, None)
+                deadlines_ms.pop(number, None)
+
+        task = asyncio.create_task(submitter.submit(payments, report_once, new))
+        now_ms = submitter.wallet.now_ms
+        try:
+            while deadlines_ms and not task.done():
+                await asyncio.wait([task], timeout=(min(deadlines_ms.values()) - now_ms()) / 1_000)
+                numbers = [number for number in deadlines_ms if deadlines_ms[number] <= now_ms()]
+                if late := [undecided[number] for number in numbers]:
+                    for row, _ in late:
+                        del deadlines_ms[row.number]
+                    refusals = {row.key: instant_terms.NOT_SETTLED for row, _ in late}
+                    used = await submitter.refusals.reject_unused_ids(refusals)
+                    report_once(await submitter.statuses.resolve_statuses(late, used))
+            if undecided:
+                await task
+        finally:
+            task.cancel()
