@@ -52,6 +52,7 @@ from tallystick.services.iso.screening.unapplied_credits import (
 )
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION, HUB_CARDS
+from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
@@ -68,6 +69,7 @@ FIRST_SEARCH_MS: Final = 24 * 3_600_000
 """How far back the search starts if the store has no position yet."""
 SAVE_INTERVAL_MS: Final = 60_000
 """Interval at which the checked position is stored."""
+BREACH_REASON: Final = "This instant payment settled late, despite a refusal, or not as offered."
 
 log = structlog.get_logger("iso")
 
@@ -159,9 +161,9 @@ class LostMessages:
             if message.needs_case and now_ms - message.detected_ms >= self._grace_ms:
                 overdue_positions.add(leg.position)
         for positions in batched(overdue_positions):
-            for credit in await books.run_query(self._read_overdue_credits, positions):
+            for credit, reason in await books.run_query(self._read_overdue_credits, positions):
                 await books.database.write_durably(
-                    hold_credit, self._vault, credit, NO_MESSAGE, NO_MESSAGE_REASON
+                    hold_credit, self._vault, credit, NO_MESSAGE, reason
                 )
         await asyncio.gather(*(self._request(bank, legs, now_ms) for bank, legs in due.items()))
         for leg, message in list(self._missing.items()):
@@ -204,19 +206,22 @@ class LostMessages:
         if not (legs := select_without_message(snapshot, self._vault, legs)):
             return {}, last, has_more
         peers = set(snapshot.connection.scalars(select(HUB_CARDS.c.bank)) if self._sender else ())
-        return (
-            {leg: bool(leg.commitment) and leg.payer_bank in peers for leg in legs},
-            last,
-            has_more,
-        )
+        offers = fetch_offers(snapshot.connection, map(derive_received_key, legs))
+        lost = {leg for leg in legs if leg.commitment and derive_received_key(leg) not in offers}
+        return {leg: leg in lost and leg.payer_bank in peers for leg in legs}, last, has_more
 
     def _read_overdue_credits(
         self, snapshot: ReadSnapshot, positions: Sequence[int]
-    ) -> list[Credit]:
+    ) -> list[tuple[Credit, str]]:
         is_overdue = snapshot.tables.payments.c.position.in_(positions)
         legs = read_credit_legs(snapshot, self._bank, is_overdue)
         legs = select_without_message(snapshot, self._vault, legs)
-        return build_credits(snapshot, self._bank, legs, self._clock_ms())
+        offers = fetch_offers(snapshot.connection, map(derive_received_key, legs))
+        offered = {leg.position for leg in legs if derive_received_key(leg) in offers}
+        return [
+            (credit, BREACH_REASON if credit.position in offered else NO_MESSAGE_REASON)
+            for credit in build_credits(snapshot, self._bank, legs, self._clock_ms())
+        ]
 
     def _find_resolved_hits(self, snapshot: ReadSnapshot) -> list[bytes]:
         """Return the open hits of the credits whose messages have arrived since."""

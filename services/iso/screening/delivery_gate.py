@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeVar
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import ColumnElement, Connection, exists, select, update
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -42,7 +42,7 @@ from tallystick.services.iso.screening.unapplied_credits import (
 )
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, State
-from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.interbank_tables import OFFERS, PASSED
 from tallystick.services.personal_data.person_keys import KEY_LIST, batched
 from tallystick.services.personal_data.vault import Vault
 
@@ -279,16 +279,17 @@ def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> d
     digest = read_current_digest(connection, bank)
     is_clear = REQUESTS.c.is_clear.is_(True) & REQUESTS.c.lists.is_not_distinct_from(digest)
     is_stopped_in_outbox = (PASSED.c.state == int(State.QUEUED)) & ~is_clear
-    states = [State.WITHHELD]
-    if holds_back_hits(connection, bank):
-        states += [State.PENDING, State.DISPUTED]
-    else:
+    is_undecided: ColumnElement[bool] = PASSED.c.state.in_(
+        [int(State.PENDING), int(State.DISPUTED)]
+    )
+    if not holds_back_hits(connection, bank):
+        is_undecided &= exists().where(OFFERS.c.key == PASSED.c.key)  # it may be late or refused
         is_stopped_in_outbox &= REQUESTS.c.key.is_not(None)
     query = (
         select(PASSED.c.key, PASSED.c.until_ms, PASSED.c.state)
         .add_columns(REQUESTS.c.position, REQUESTS.c.is_clear)
         .outerjoin(REQUESTS, REQUESTS.c.commitment == PASSED.c.root)
-        .where(PASSED.c.state.in_([int(state) for state in states]) | is_stopped_in_outbox)
+        .where((PASSED.c.state == int(State.WITHHELD)) | is_undecided | is_stopped_in_outbox)
     )
     return {
         interbank_store.decode_key(row.key): (

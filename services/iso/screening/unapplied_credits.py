@@ -22,9 +22,11 @@ from tallystick.services.books.compliance.screening.tables import STOPPED
 from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
+from tallystick.services.iso.messages.instant_terms import is_instant_document
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION, PASSED
+from tallystick.services.iso.store.offer_store import fetch_offers, find_breaches
 from tallystick.services.iso.store.stored_messages import decrypt_intact
 from tallystick.services.personal_data.vault import Vault
 
@@ -37,7 +39,9 @@ def derive_received_key(leg: CreditLeg) -> Key:
 def select_without_message(
     snapshot: ReadSnapshot, vault: Vault, legs: Sequence[CreditLeg]
 ) -> list[CreditLeg]:
-    """Return the legs that need a message, and differ from the stored one or have none."""
+    """Return the legs that need a message, and differ from the stored one or have none. An
+    offer does not count for a payment that was late or refused.
+    """
     connection = snapshot.connection
     roots = {leg.commitment for leg in legs if leg.commitment and not parse_uetr_id(leg.id)}
     query = select(PASSED.c.root).where(PASSED.c.until_ms.is_not(None), PASSED.c.root.in_(roots))
@@ -52,10 +56,19 @@ def select_without_message(
         for row, message in messages
         if isinstance(message, AnnouncedPayment)
     }
+    keys = [
+        row.key for row, item in messages if item and is_instant_document(item.name, item.document)
+    ]
+    offers = fetch_offers(connection, keys)
+    offered = {
+        leg.position: offers[key] for leg in legs if (key := derive_received_key(leg)) in offers
+    }
+    breaches = find_breaches(snapshot, offered)
     return [
         leg
         for leg in legs
         if leg.is_repeated
+        or leg.position in breaches
         or (
             derive_received_key(leg),
             leg.commitment,
