@@ -192,6 +192,7 @@ class Replica:
                 return self._on_persisted(token, now_ms)
             case events.BodiesChecked(token, results):
                 if not self._catch_up_channel.on_checked(token, results, now_ms):
+                    self.leader_monitor.verification.record_verified(results)
                     self.intake.on_checked(token, results, now_ms, self._step)
             case events.Submit():
                 self._on_submit((event,), now_ms)
@@ -240,6 +241,7 @@ class Replica:
             self._pending_counts = counts
             self._drive_engine(engine_api.WorkWaiting(*counts), now_ms)
             self.leader_monitor.schedule_reminder(now_ms)
+        self.leader_monitor.verification.record_activity(self.intake.checks.is_verifying, now_ms)
         self.intake.members.relay_proposed(now_ms, self._step)
         if batches.forwarding.outgoing:
             batches.flush(now_ms, self._step)
@@ -462,9 +464,7 @@ class Replica:
     def _on_blocks_final(self, layers: list[Layer], now_ms: int, *, voted: bool) -> None:
         for layer in layers:
             self.clock.on_block_final(layer.header.time_ms, now_ms, voted=voted)
-            self.leader_monitor.waiting_times.on_block_final(
-                layer.bodies, layer.changes.transaction_work
-            )
+            self.leader_monitor.on_block_final(layer)
             self.intake.on_final(layer, self._step)
             self.leader_monitor.restart_reminder(now_ms)
             self.reader.cache_block(layer)

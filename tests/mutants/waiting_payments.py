@@ -3,7 +3,7 @@
 from tallystick.consensus.pbft import rejoin
 from tallystick.node.core.mempool import resending
 from tallystick.node.core.mempool.proposal_relay import ProposalRelay
-from tallystick.node.core.proposals import waiting_time
+from tallystick.node.core.proposals import leader_monitor, waiting_time
 from tallystick.node.core.proposals.leader_monitor import LeaderMonitor
 from tallystick.node.core.round_trip import RoundTripMeter
 from tallystick.node.core.sync.catch_up import CatchUp
@@ -89,6 +89,22 @@ def rejoins_are_not_limited(patch):
 def rounds_ignore_execution(patch):
     """Demand the same pace of slow machines, so that saturation deposes honest leaders."""
     patch.setattr(LeaderMonitor, "record_vote_time", lambda *_: None)
+
+
+@mutant(
+    make_test_killer(
+        test_backlogs.test_machines_that_are_busy_with_signatures_keep_their_leader, 1_000
+    )
+)
+def pace_ignores_verification(patch):
+    """Estimate the capacity from execution alone, so that saturation deposes honest leaders."""
+    patch.setattr(leader_monitor, "VERIFICATION_FACTOR", 0)
+
+
+@mutant(make_test_killer(test_backlogs.test_leader_cannot_delay_each_part_of_a_batch_in_turn, 4))
+def only_one_resend_is_timed(patch):
+    """Start timing each part of a batch only once the part before it is final."""
+    patch.setattr(waiting_time.WaitingTimeMonitor, "select_omitted", lambda *_: [])
 
 
 @mutant(make_test_killer(test_backlogs.test_long_hidden_backlog_does_not_depose_the_leader))

@@ -8,9 +8,9 @@ from unittest.mock import patch
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue
-from tallystick.node.core.events import Wait
+from tallystick.node.core.events import BodiesChecked, Wait
 from tallystick.node.core.mempool import pool, resending
-from tallystick.node.core.proposals import leader_monitor
+from tallystick.node.core.proposals import leader_monitor, waiting_time
 from tests.sim.checkers import require
 from tests.sim.previous_release import downgrade
 from tests.sim.strategists import Strategist
@@ -29,6 +29,7 @@ SIZE_LIMITS = (
     (resending, "RESEND_TRANSACTIONS_MAX"),
     (resending, "RESEND_COUNT"),
     (leader_monitor, "RESEND_COUNT"),
+    (waiting_time, "OWN_WAITING_MAX"),
 )
 
 
@@ -76,6 +77,8 @@ class LatencyDriver:
                 downgrade(host.core)
             if plan.execution_ms:
                 self._slow_down_execution(host)
+        if plan.verification_ms:
+            self._slow_down_verification()
         world.schedule(10, self._fund_banks)
         world.schedule(1_000, self._submit_payments)
         world.run(WARM_UP_MS)
@@ -99,6 +102,22 @@ class LatencyDriver:
             return layer
 
         host.core.ledger.execute = execute_slowly
+
+    def _slow_down_verification(self):
+        """Queue each validator's signature checks. Votes and probes do not wait for them."""
+        world, schedule_event, done_ms = self.world, self.world.schedule_event, {}
+        size, queued = world.plan.parameters.block_transactions_max, set()
+
+        def schedule_slowly(host, delay_ms, event):
+            if isinstance(event, BodiesChecked) and (host.node, event.token) not in queued:
+                queued.add((host.node, event.token))  # a pause schedules the event again
+                block_ms = self.plan.verification_ms * (2 if host.node == 0 else 1)
+                delay_ms = max(0, done_ms.get(host.node, 0) - world.now_ms)
+                delay_ms += block_ms * len(event.verdicts) // size
+                done_ms[host.node] = world.now_ms + delay_ms
+            schedule_event(host, delay_ms, event)
+
+        world.schedule_event = schedule_slowly
 
     def _compute_pause_ms_max(self):
         delay_ms = self.plan.link_ms + self.plan.disk_ms

@@ -89,6 +89,8 @@ class LatencyPlan:
     """Under a strategy, the banks before this one collude and make no ordinary payments."""
     execution_ms: int = 0
     """How long a validator takes to execute a full block. The first leader takes twice as long."""
+    verification_ms: int = 0
+    """The same for verifying its signatures."""
     is_overloaded: bool = False
     """Whether the load exceeds half of the capacity, so that payments may wait for two minutes."""
     previous_release: tuple[int, ...] = ()
@@ -99,6 +101,16 @@ def draw_strategy(rng: Random) -> Strategy:
     return Strategy(**{name: rng.choice(values) for name, values in CHOICES.items()})
 
 
+def slow_down_machines(plan: LatencyPlan, execution_ms: int) -> LatencyPlan:
+    """Let execution and verification take time, and reduce the load to half of what remains."""
+    return replace(
+        plan,
+        payment_every_ms=plan.payment_every_ms + 2 * execution_ms * plan.scale / 2_000,
+        execution_ms=execution_ms,
+        verification_ms=3 * execution_ms // 2,
+    )
+
+
 def draw_backlog(rng: Random, is_leader_malicious: bool) -> LatencyPlan:
     """Draw many busy banks, under a leader that reorders full blocks or followers that flood."""
     plan = LatencyPlan(compute_half_load_interval_ms(100, SCALE), SCALE)
@@ -106,6 +118,7 @@ def draw_backlog(rng: Random, is_leader_malicious: bool) -> LatencyPlan:
     strategy = replace(draw_strategy(rng), victims=(1,), serve_every=1, fills_blocks=True)
     if is_leader_malicious:
         order = {"pace_ms": rng.randint(100, 500), "buried_count": rng.choice((0, 1, 10))}
+        plan = slow_down_machines(plan, rng.choice((0, 0, 50, 100)))
         return replace(plan, strategy=replace(strategy, **order))
     flood = {"flood": "valid", "flood_percent": 150, "flood_every_ms": 1_000}
     strategy = replace(strategy, demand="view change", flood_to="each in turn", **flood)

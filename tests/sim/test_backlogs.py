@@ -6,11 +6,21 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace as with_fields
 
+from tallystick.consensus.pbft.rejoin import RejoinTimer
 from tallystick.network.wire.transactions import Instruction, Leg
+from tallystick.node.core.events import Wait
+from tallystick.node.core.proposals.waiting_time import ROUND_LOAD
 from tests.selection import mark_long_after
 from tests.sim.checkers.controls import ControlsChecker
 from tests.sim.held_payments import patch_protocol_level
-from tests.sim.latency_plan import SCALE, LatencyPlan, Strategy, compute_half_load_interval_ms
+from tests.sim.latency import WARM_UP_MS
+from tests.sim.latency_plan import (
+    SCALE,
+    LatencyPlan,
+    Strategy,
+    compute_half_load_interval_ms,
+    slow_down_machines,
+)
 from tests.sim.plan import BACKLOGS_FROM, build_latency_plan
 from tests.sim.run import Simulation, run_seed
 from tests.sim.settling import build_initial_state
@@ -94,6 +104,68 @@ def test_slow_machines_keep_their_leader_under_saturation():
     report = run_plan(latency, block_size=2, delay_ms=2, load_ms=5_000)
     assert report.wait_ms_max > 15_000
     assert report.views == 0
+
+
+@pytest.mark.parametrize("verification_ms", mark_long_after([1_000, 600], 1))
+def test_machines_that_are_busy_with_signatures_keep_their_leader(verification_ms):
+    latency = LatencyPlan(20, SCALE, verification_ms=verification_ms, is_overloaded=True)
+    report = run_plan(latency, delay_ms=2, load_ms=18_000)
+    assert report.wait_ms_max > 3_000
+    assert report.views == 0
+
+
+@pytest.mark.parametrize("pace_ms", mark_long_after([450, 200, 900], 1))
+def test_slow_followers_replace_a_leader_that_buries_a_payment(pace_ms):
+    strategy = Strategy(pace_ms=pace_ms, buried_count=1, fills_blocks=True)
+    latency = slow_down_machines(LatencyPlan(HALF_LOAD_MS, SCALE, strategy), 100)
+    assert run_plan(latency, malicious=(0,), load_ms=25_000).views == 1
+
+
+@pytest.mark.parametrize("members", mark_long_after([4, 7], 1))
+def test_leader_cannot_delay_each_part_of_a_batch_in_turn(members):
+    """One validator accepts a full batch of bank 1, after the leader's decoys. The leader orders
+    all else at once, and of these only what another follower is about to replace it for.
+    """
+    buried, final_ms, select = set(), [], Strategist.select_for_block
+
+    def flood(strategist, _height):
+        world, clients = strategist.world, strategist.clients
+        decoys = [strategist._make_flood_transaction() for _ in range(3_000 // SCALE)]
+        strategist.forward(decoys, [node for node in world.nodes if node != strategist.node])
+        buried.update(decoys)
+        if strategist.node == 0:
+            world.submit(world.hosts[0], tuple(decoys), Wait.FINAL, lambda _: None)
+            payer = clients.payers[1]
+            drafts = [clients.draft_transfer(payer, amount_minor=1) for _ in range(1_200 // SCALE)]
+            batch = tuple(clients.purse.sign(draft, payer.key) for draft in drafts)
+            buried.update(batch)
+            host = world.honest_hosts[-1]
+            world.submit(host, batch, Wait.FINAL, lambda _: final_ms.append(world.now_ms))
+
+    def select_late(strategist, *limits):
+        pool, released = strategist.core.pool, set()
+        for host in strategist.world.honest_hosts[:-1]:
+            monitor = host.core.leader_monitor.waiting_times
+            for pending in map(host.core.pool.get, host.core.pool):
+                is_urgent = monitor._debts[pending.bank] >= 3 * ROUND_LOAD
+                if is_urgent and pending.number in monitor._sent_rounds:
+                    released.add(pending.body.raw)
+        buried.difference_update(released)
+        held = {key: each for key, each in pool._proposable.items() if each.body.raw in buried}
+        pool.mark_proposed(held)
+        selected = select(strategist, *limits)
+        pool._proposable = held | pool._proposable
+        return selected
+
+    strategy = Strategy(flood="valid", victims=(), fills_blocks=True)
+    latency = LatencyPlan(5, SCALE, strategy, entry_count=2, first_payer=0)
+    malicious = (0, 3)[: members // 3]
+    with (
+        patch.multiple(Strategist, _flood=flood, select_for_block=select_late),
+        patch.object(RejoinTimer, "record_report", lambda *_: False),
+    ):
+        run_plan(latency, members=members, malicious=malicious, delay_ms=20, load_ms=25_000)
+    assert 5_000 < final_ms[0] - WARM_UP_MS <= 20_000
 
 
 def test_long_hidden_backlog_does_not_depose_the_leader():

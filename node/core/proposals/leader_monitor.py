@@ -10,6 +10,7 @@ from typing import Final
 from tallystick.consensus.engine_api import CensorshipDetected, Engine, EngineStatus
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.effect_collector import Step
+from tallystick.node.core.ledger.speculative_state import Layer
 from tallystick.node.core.mempool.batch_forwarder import RESEND_COUNT, RESEND_MS
 from tallystick.node.core.mempool.intake import Intake
 from tallystick.node.core.mempool.resending import (
@@ -22,7 +23,8 @@ from tallystick.node.core.mempool.resending import (
 from tallystick.node.core.mempool.tx_origins import NO_ENTRY_NODE
 from tallystick.node.core.peers import Peers
 from tallystick.node.core.proposals.censorship_detection import CensorshipDetector
-from tallystick.node.core.proposals.waiting_time import Queues, WaitingTimeMonitor
+from tallystick.node.core.proposals.verification_time import VerificationMeter
+from tallystick.node.core.proposals.waiting_time import Queues, RoundTiming, WaitingTimeMonitor
 from tallystick.node.core.round_trip import RoundTripMeter
 
 REMINDERS_PER_TIMEOUT: Final = 5
@@ -30,6 +32,11 @@ REMINDERS_PER_TIMEOUT: Final = 5
 
 VOTE_TIMES_PER_ROUND: Final = 6
 """A round's load is up to three blocks, which the leader and then its followers execute."""
+
+VERIFICATION_FACTOR: Final = 3
+"""The leader is allowed this multiple of our verification time. The entry node verifies before the
+others do, and may be half as fast as this one.
+"""
 
 
 class LeaderMonitor:
@@ -46,6 +53,7 @@ class LeaderMonitor:
         self._timeout_ms = parameters.view_timeout_ms
         self.censorship_detector = CensorshipDetector.from_parameters(pool, parameters)
         self.waiting_times = WaitingTimeMonitor(pool, parameters)
+        self.verification = VerificationMeter()
         self.reminder_ms: int | None = None
         """When to send the leader a transaction that it has not proposed, or None."""
         self.certified_height = 0
@@ -58,6 +66,11 @@ class LeaderMonitor:
         self.waiting_times.reset()
         self._intake.members.announcements.clear()
         self.restart_reminder(now_ms)
+
+    def on_block_final(self, layer: Layer) -> None:
+        """Record a block before its transactions leave the mempool."""
+        self.verification.record_final(layer.bodies)
+        self.waiting_times.on_block_final(layer.bodies, layer.changes.transaction_work)
 
     def record_vote_time(self, duration_ms: int) -> None:
         """Record how long this node took to execute a block and store its vote. The longest time
@@ -107,13 +120,17 @@ class LeaderMonitor:
             self._round_trips.send_probe(now_ms, step)
         # Four round trips: eight delays, of which a block takes three.
         needed_ms = 4 * block_time_ms // 3 + VOTE_TIMES_PER_ROUND * self._vote_time_ms
-        round_ms = max(RESEND_MS, self._timeout_ms, needed_ms)
+        shortest_ms = max(RESEND_MS, self._timeout_ms)
+        round_ms = max(shortest_ms, needed_ms)
         if now_ms < self._round_started_ms + round_ms:
             return None
         # Anything beyond one tick means that this process was paused.
         elapsed_ms = min(now_ms - self._round_started_ms, round_ms + RESEND_MS)
         self._round_started_ms, self._vote_time_ms = now_ms, 0
-        if (bank := self._start_round(status, queues, 100 * elapsed_ms // round_ms)) is not None:
+        excused_ms = VERIFICATION_FACTOR * self.verification.end_round()
+        stretch = min(200, 100 * round_ms // shortest_ms)
+        timing = RoundTiming(100 * elapsed_ms // round_ms, 100 * excused_ms // round_ms, stretch)
+        if (bank := self._start_round(status, queues, timing, step)) is not None:
             return CensorshipDetected(status.view, bank)
         return self._intake.upgrades.detect_censorship(self._engine, self._peers.up)
 
@@ -135,7 +152,9 @@ class LeaderMonitor:
             self._intake.members.resend_upgrades(leader, step)
             self.censorship_detector.record_resend(self._coverage)
 
-    def _start_round(self, status: EngineStatus, queues: Queues, length_percent: int) -> int | None:
+    def _start_round(
+        self, status: EngineStatus, queues: Queues, timing: RoundTiming, step: Step
+    ) -> int | None:
         """Return a bank that has waited too long, or None. A node that is more than a round behind
         does not know what is still pending. If more than f validators ignore probes, an honest one
         runs release 0.4.0, which neither shares by work nor lets us measure the links.
@@ -150,7 +169,12 @@ class LeaderMonitor:
             return None
         announcement = self._intake.members.announcements.get(status.leader, b"")
         announced_ids = read_backlog(announcement, len(ledger.members.ids))
-        bank = self.waiting_times.start_round(queues, self._coverage, announced_ids, length_percent)
+        bank = self.waiting_times.start_round(queues, self._coverage, announced_ids, timing)
+        if status.leader in self._peers.members:
+            omitted = self.waiting_times.select_omitted(
+                queues, status.leader, ledger.members.faults
+            )
+            forward_transactions(omitted, status.leader, step)
         if bank is not None and len(self._round_trips.silent_peers) > ledger.members.faults:
             self.waiting_times.reset()
             return None

@@ -10,7 +10,7 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool, PendingTransaction
 from tallystick.node.core.mempool.resending import ResendCoverage
 from tallystick.node.core.proposals.censorship_detection import CensorshipDetector
-from tallystick.node.core.proposals.waiting_time import WaitingTimeMonitor
+from tallystick.node.core.proposals.waiting_time import RoundTiming, WaitingTimeMonitor
 from tests.sim.previous_release import TurnTakingPool
 from tests.unit.node.core.proposals.checked_bodies import make_checked_bodies
 
@@ -19,7 +19,7 @@ PARAMETERS = Parameters(block_transactions_max=SIZE, block_work_max=BUDGET)
 make_bodies = cache(make_checked_bodies)
 
 
-def run_rounds(costs_by_bank, rate=3, wrap=lambda pool: pool):
+def run_rounds(costs_by_bank, rate=3, wrap=lambda pool: pool, stretch=100):
     """Return each block's work by bank, and whether the follower reported the leader. Every bank
     has an endless backlog, whose costs repeat the given pattern.
     """
@@ -38,7 +38,10 @@ def run_rounds(costs_by_bank, rate=3, wrap=lambda pool: pool):
     for _ in range(ROUNDS):
         detector.record_resend(ResendCoverage(len(bodies)))
         queues = follower.group_orderable_by_bank(len(bodies))
-        is_reported |= monitor.start_round(queues, ResendCoverage(len(bodies))) is not None
+        timing = RoundTiming(stretch_percent=stretch)
+        is_reported |= (
+            monitor.start_round(queues, ResendCoverage(len(bodies)), (), timing) is not None
+        )
         for _ in range(rate):
             selected, work = builder.select_for_block(SIZE, BUDGET), []
             blocks.append(Counter())
@@ -68,6 +71,7 @@ def with_plain_banks(count, *patterns):
 def test_costly_bank_leaves_half_of_the_blocks_and_does_not_depose_the_leader(pattern, bank_count):
     blocks, is_reported = run_rounds(with_plain_banks(bank_count, pattern))
     assert not is_reported
+    assert not run_rounds(with_plain_banks(bank_count, pattern), stretch=200)[1]
     totals = sum(blocks, Counter())
     for bank in range(1, bank_count + 1):
         assert totals[bank] / PLAIN >= 0.45 * len(blocks) * SIZE / bank_count
@@ -84,8 +88,9 @@ def test_banks_with_steady_costs_get_equal_work_and_junk_gets_little():
 
 @pytest.mark.parametrize("count", [2, 5, 20])
 @pytest.mark.parametrize("pattern", [[BUDGET // 4], [BUDGET], [PLAIN, BUDGET]])
-def test_several_costly_banks_do_not_depose_the_leader(pattern, count):
-    assert not run_rounds(with_plain_banks(3, *[pattern] * count))[1]
+@pytest.mark.parametrize("stretch", [100, 200])
+def test_several_costly_banks_do_not_depose_the_leader(pattern, count, stretch):
+    assert not run_rounds(with_plain_banks(3, *[pattern] * count), stretch=stretch)[1]
 
 
 def test_leader_that_shares_costly_blocks_by_count_is_reported():

@@ -12,7 +12,12 @@ from tallystick.node.core.mempool import resending
 from tallystick.node.core.mempool.pool import UNKNOWN_BANK, Mempool, PendingTransaction
 from tallystick.node.core.mempool.resending import ResendCoverage, select_for_resend
 from tallystick.node.core.messages import BODY_MESSAGE
-from tallystick.node.core.proposals.waiting_time import LATE_ROUNDS_MAX, WaitingTimeMonitor
+from tallystick.node.core.proposals.verification_time import VerificationMeter
+from tallystick.node.core.proposals.waiting_time import (
+    LATE_ROUNDS_MAX,
+    RoundTiming,
+    WaitingTimeMonitor,
+)
 from tests.unit.node.core.proposals.checked_bodies import make_checked_bodies
 
 BLOCK_SIZE = 10
@@ -24,7 +29,9 @@ ROUNDS = 3 * LATE_ROUNDS_MAX
 make_bodies = cache(make_checked_bodies)
 
 
-def count_rounds(block, *, rate=1, is_resent=True, entry=PEER, announced_in=1, work=None):
+def count_rounds(
+    block, *, rate=1, is_resent=True, entry=PEER, announced_in=1, work=None, stretches=()
+):
     """Return after how many rounds the leader is reported, or None. One payment of `BANK` waits,
     and each round has `rate` blocks with this many hidden transactions per bank.
     """
@@ -38,7 +45,8 @@ def count_rounds(block, *, rate=1, is_resent=True, entry=PEER, announced_in=1, w
     coverage = ResendCoverage(1, {} if is_resent else {BANK: 1})
     for number in range(ROUNDS):
         ids = [key[: resending.SHORT_ID_BYTES] for key in banks if number >= announced_in]
-        if monitor.start_round(pool.group_orderable_by_bank(1), coverage, ids) == BANK:
+        timing = RoundTiming(stretch_percent=200 if number in stretches else 100)
+        if monitor.start_round(pool.group_orderable_by_bank(1), coverage, ids, timing) == BANK:
             return number
         for _ in range(rate):
             monitor.on_block_final(bodies, metered)
@@ -71,6 +79,35 @@ def test_later_payments_excuse_only_a_limited_wait():
     for block in ({BANK: BLOCK_SIZE}, dict.fromkeys(range(BLOCK_SIZE), 1)):
         assert count_rounds(block, rate=6, announced_in=2) is None
         assert count_rounds(block, rate=6, announced_in=3) <= 2 * LATE_ROUNDS_MAX
+
+
+def test_stretched_round_counts_as_two():
+    block, always = {BANK: BLOCK_SIZE}, range(ROUNDS)
+    assert count_rounds({}, stretches=always) == 3
+    assert count_rounds(block, rate=6, announced_in=1, stretches=always) is None
+    assert count_rounds(block, rate=6, announced_in=2, stretches=always) == 4
+    assert count_rounds(block, rate=6, announced_in=2, stretches=always[2:]) is None
+
+
+@pytest.mark.parametrize(("final_count", "spent_ms"), [(0, 0), (1, 80), (10, 800), (20, 800)])
+def test_only_the_verification_of_final_transactions_is_excused(final_count, spent_ms):
+    meter = VerificationMeter()
+    for is_verifying, now_ms in ((True, 100), (True, 500), (False, 900), (False, 1_000)):
+        meter.record_activity(is_verifying, now_ms)
+    meter.record_verified(make_bodies(10))
+    meter.record_final(make_bodies(20)[:final_count])
+    assert meter.end_round() == spent_ms
+
+
+@pytest.mark.parametrize(
+    ("leader", "faults", "counts"),
+    [(2, 1, [1_024, 476, 0]), (2, 2, [750, 0, 0]), (PEER, 1, [0, 0, 0])],
+)
+def test_omitted_transactions_are_sent_once_and_within_the_quota(leader, faults, counts):
+    pool = Mempool(OWN_ID)
+    pool.add(*(PendingTransaction(body, BANK, PEER, b"") for body in make_bodies(1_501)))
+    monitor, queues = WaitingTimeMonitor(pool, PARAMETERS), pool.group_orderable_by_bank(1_501)
+    assert [len(monitor.select_omitted(queues, leader, faults)) for _ in counts] == counts
 
 
 def test_budgets_spent_on_junk_excuse_nothing():
