@@ -48,6 +48,7 @@ nav:
       - README.md
       - concepts/evaluate.md
       - quickstart.md
+      - guides/sandbox.md
       - limitations.md
       - About Tallystick: repository/README.md
       - Changelog: repository/CHANGELOG.md

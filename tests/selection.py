@@ -18,8 +18,7 @@ import recorded_costs
 from recorded_costs import ROOT
 
 ESSENTIAL_TESTS = (
-    "tests/e2e/test_readme.py",
-    "tests/e2e/test_quickstart.py::test_quickstart_prints_documented_output_and_survives_a_restart",
+    "tests/e2e/test_network_up.py::test_printed_command_pays_and_data_survives_a_restart",
     "tests/e2e/test_kill.py::test_network_settles_under_new_leader_after_kill",
     "tests/e2e/test_payment_hub.py::test_guide_commands_settle_payments_between_gateways",
     "tests/vectors/levels/test_golden_histories.py",

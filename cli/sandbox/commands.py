@@ -1,5 +1,6 @@
 """The commands `tallystick sandbox`, `sandbox links` and `sandbox send`."""
 
+from ctypes.util import find_library
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -42,6 +43,10 @@ def run(
     from tallystick.cli.sandbox.runner import SandboxRunner, lock_sandbox
     from tallystick.server.process.supervisor import Supervisor, run_service
 
+    if find_library("gomp") is None:  # the exact check takes a second
+        from tallystick.cli.fraud.commands import check_model_library
+
+        check_model_library(context)
     with lock_sandbox(folder, base_port, reset=reset) as sandbox:
         runner = SandboxRunner(sandbox, _report)
         announce = partial(_announce, replace(sandbox, folder=folder), as_json)

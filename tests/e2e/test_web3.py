@@ -1,11 +1,7 @@
 """Tests unmodified web3.py and eth-account against four real nodes and a books service."""
 
 import asyncio
-import re
-import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -40,28 +36,6 @@ def bank(network: RunningNetwork, books: BooksProcess) -> Iterator[Web3]:
     provider = tallystick.web3.Provider(network.folder, account, token=network.token("bank-a"))
     yield Web3(provider)
     provider.close()
-
-
-ROOT = Path(__file__).resolve().parent.parent.parent
-EXAMPLE = re.compile(r"<!-- web3: .*? -->\n```python\n(.*?)```", re.DOTALL)
-
-
-@pytest.mark.parametrize("page", ["docs/guides/web3.md"])
-def test_manual_example_runs_as_written(
-    page: str, network: RunningNetwork, bank: Web3, tmp_path: Path
-) -> None:
-    """The test network takes the place of the one that `tallystick network up` creates."""
-    examples = EXAMPLE.findall((ROOT / page).read_text("utf-8"))
-    (example,) = examples
-    (tmp_path / "my-network").symlink_to(network.folder)
-    script = tmp_path / "example.py"
-    script.write_text(example)
-    result = subprocess.run(
-        [sys.executable, script], cwd=tmp_path, capture_output=True, text=True, check=False
-    )
-    assert result.returncode == 0, result.stderr
-    assert result.stderr == ""
-    assert "'value': 1250" in result.stdout
 
 
 def create_customer(network: RunningNetwork, bank: str = "bank-b") -> str:

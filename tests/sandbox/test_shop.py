@@ -4,6 +4,8 @@ The shop must ship once, refund once, and lose no money.
 """
 
 import os
+import re
+import shlex
 import socket
 import sqlite3
 import subprocess
@@ -18,9 +20,11 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Error
 
-from tallystick import Entry, Outcome
-from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick import BlockingWallet, Entry
+from tallystick.cli.sandbox.layout import Sandbox
+from tallystick.testing import free_base_port
 from tests.e2e.browser import browser, chromium
+from tests.sandbox.sandbox_process import run_shell
 from tests.unit.wallet.documented_programs import BLOCK, ROOT
 
 __all__ = ["browser", "chromium"]  # fixtures
@@ -61,22 +65,13 @@ by then.
 """
 
 
-@pytest.fixture(scope="module")
-def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("shop") / "network") as running:
-        running.raise_level()
-        running.start_books()
-        running.fund(running.account("bank-a"), "50.00")
-        yield running
-
-
 @contextmanager
-def run_crashing_shop(network: RunningNetwork, home: Path, port: int) -> Iterator[list[int]]:
+def run_crashing_shop(sandbox: Sandbox, home: Path, port: int) -> Iterator[list[int]]:
     """Run the shop, restarting it after each crash so that it survives one more statement. Yield
     the list of exit codes.
     """
     env = os.environ | {
-        "NETWORK": str(network.folder),
+        "NETWORK": str(sandbox.other.folder),
         "SHOP": str(home),
         "SHOP_PASSWORD": "a long password",
         "PORT": str(port),
@@ -105,15 +100,12 @@ def run_crashing_shop(network: RunningNetwork, home: Path, port: int) -> Iterato
             supervisor.join(0.1)
 
 
-def pay(network: RunningNetwork, link: str) -> Outcome:
-    with network.blocking_wallet("bank-a") as wallet:
-        return wallet.pay_request(link)
-
-
-def read_history(network: RunningNetwork) -> list[Entry]:
-    with network.blocking_wallet("bank-a") as wallet:
+def read_history(sandbox: Sandbox) -> list[Entry]:
+    account = sandbox.own.locate_wallet_file("alice", "account").read_text()
+    token = sandbox.own.locate_token("alice").read_text()
+    with BlockingWallet.connect(sandbox.own.folder, None, account, token) as wallet:
         wallet.balance(confirmed=True)  # so that the history must include the refund's block
-        return list(wallet.history(limit=10, status="settled", counterparty="bank-b"))
+        return list(wallet.history(limit=50, status="settled"))
 
 
 class Customer:
@@ -165,29 +157,28 @@ class Customer:
 
 @pytest.mark.timeout(900)
 def test_order_is_shipped_and_refunded_once_despite_crashes(
-    network: RunningNetwork, browser: Browser, tmp_path: Path
+    sandbox: Sandbox, browser: Browser, tmp_path: Path
 ) -> None:
     page = (ROOT / "docs/guides/accept-payments.md").read_text("utf-8")
     for match in BLOCK.finditer(page):
         (tmp_path / match["name"]).write_text(match["code"], "utf-8")
     (tmp_path / "mortal.py").write_text(CRASHING_SHOP_SCRIPT)
-    setup_script = "import asyncio, sys; from pathlib import Path; from open_shop import open_shop; asyncio.run(open_shop(Path(sys.argv[1]), Path('.'), 'a long password'))"
-    env = os.environ | {"PYTHONPATH": f"{tmp_path}{os.pathsep}{ROOT}"}
-    subprocess.run(
-        [sys.executable, "-c", setup_script, str(network.folder)], cwd=tmp_path, env=env, check=True
-    )
+    (tmp_path / "sandbox").symlink_to(sandbox.folder)
+    run_shell(re.search(r"(?s)(export NETWORK.*?)python shop.py", page)[1], tmp_path)
+    pay_command = re.search(r'(?m)^tallystick pay "\$link".*', page)[0]
+    with ThreadPoolExecutor(1) as payer:  # Playwright owns this thread's loop
+        earlier_count = len(payer.submit(read_history, sandbox).result())
     port = free_base_port(1)
 
-    with run_crashing_shop(network, tmp_path, port) as exit_codes:
+    with run_crashing_shop(sandbox, tmp_path, port) as exit_codes:
         customer = Customer(browser, port, exit_codes)
         order, link = customer.visit_until("is open", button="Buy tea")
-        with ThreadPoolExecutor(1) as payer:  # Playwright owns this thread's loop
-            assert payer.submit(pay, network, link).result()
+        run_shell(f"link={shlex.quote(link)}; {pay_command}", tmp_path)
         customer.visit_until("is paid", order)
         customer.visit_until("is refunded", order, button="Return the order")
         assert exit_codes.count(9) > 5
     with ThreadPoolExecutor(1) as payer:
-        entries = payer.submit(read_history, network).result()
+        entries = payer.submit(read_history, sandbox).result()[:-earlier_count]
     assert [str(entry.moved) for entry in entries] == ["12.50", "-12.50"]
     assert entries[0].refunds == entries[1].place
     with sqlite3.connect(tmp_path / "shop.db") as database:
