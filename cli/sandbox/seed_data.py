@@ -27,7 +27,9 @@ async def seed_payments(sandbox: Sandbox) -> None:
 
     def build_invoice_payment(debtor: Customer, creditor: Customer, amount: str = "") -> HubMessage:
         value = amount or Decimal(rng.randrange(5_00, 150_00)).scaleb(-2)
-        return build_payment(debtor, creditor, value, text=f"Invoice {rng.randrange(1000, 9999)}")
+        number = rng.randrange(1000, 9999)
+        payment = build_payment(debtor, creditor, value, text=f"Invoice {number}")
+        return HubMessage(payment.xml.replace(payment.find("EndToEndId"), f"INV{number}"))
 
     pairs = [(rng.choice(own), rng.choice(other)) for _ in range(PAYMENTS_PER_BANK)]
     outgoing = [build_invoice_payment(debtor, creditor) for debtor, creditor in pairs]

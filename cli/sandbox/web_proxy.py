@@ -2,7 +2,7 @@
 
 The books service knows nothing of this. The proxy adds no credentials to a request: a link hands a
 person's token and key to the browser, which then signs in and signs as at a real bank. Each person
-has their own port, and therefore their own browser storage, so all can be signed in at once.
+has their own port, and therefore their own browser storage, so all can be signed in together.
 """
 
 import re
@@ -109,7 +109,7 @@ class _Proxy:
             request.method, url, headers=headers, data=content, allow_redirects=False
         ) as upstream:
             body = await upstream.read()
-        if upstream.content_type == "text/html":
+        if upstream.content_type == "text/html" and "Content-Disposition" not in upstream.headers:
             body = _BODY_START.sub(_BANNER, body, count=1)
             host = request.host.encode()
             body = body.replace(b"https://" + host, b"http://" + host)  # payment request links

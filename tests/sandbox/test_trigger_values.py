@@ -1,6 +1,7 @@
 """Each documented test value has its outcome, and `sandbox send` delivers each type of message."""
 
 import re
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -77,6 +78,27 @@ def test_creditor_iban_selects_the_response_of_the_simulated_hub(hub):
     hub.wait_for(status="RJCR", uetr=silent.uetr)
     hub.trigger("pacs.004", "--original", silent.uetr)
     hub.wait_for(type="pacs.004", uetr=silent.uetr)
+
+
+def test_creditor_iban_selects_the_response_to_an_instant_offer(hub):
+    def has_outcome(iban, status, reason):
+        payment = build_payment(DEBTOR, replace(CREDITOR, iban=iban), "5.00", instant=True)
+        response = hub.client.wait_for_status(payment, TIMEOUT_S)
+        if (response.status, response.reason) == (status, reason):
+            return True
+        assert response.reason.startswith("AB0")  # a busy machine has missed the deadline
+        return False
+
+    def check(case):
+        wait_until(lambda: has_outcome(*case), f"no payment ended as {case}", TIMEOUT_S)
+
+    cases = [
+        (CREDITOR.iban, "ACSC", ""),
+        (values.CLOSED_ACCOUNT, "RJCT", "AC04"),
+        (values.SILENT_HUB, "RJCT", "AB05"),
+    ]
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(check, cases))
 
 
 def test_lists_and_limits_stop_payments(hub):
