@@ -36,7 +36,8 @@ COPY --from=build /staging/opt/tallystick /opt/tallystick
 # The C modules are optional for pip, so check that they were compiled.
 RUN python -m compileall -q -j 0 /opt/tallystick/lib/python3*/site-packages/tallystick \
     && python -c "import tallystick.network.wire._hashing, tallystick.network.proofs._state_map, \
-    tallystick.node.storage._entries, tallystick.node.storage._rows" \
+    tallystick.node.storage._entries, tallystick.node.storage._rows, \
+    tallystick.services.fraud.screening._name_search" \
     && groupadd --gid 10001 tallystick \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/tallystick --no-create-home \
     --shell /usr/sbin/nologin tallystick \

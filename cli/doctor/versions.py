@@ -18,6 +18,7 @@ C_EXTENSIONS: Final = (
     "tallystick.network.proofs._state_map",
     "tallystick.node.storage._entries",
     "tallystick.node.storage._rows",
+    "tallystick.services.fraud.screening._name_search",
 )
 """The optional C extensions. Each has a slower Python fallback with identical results."""
 LIBRARIES: Final = ("aiohttp", "cryptography", "coincurve", "plyvel")

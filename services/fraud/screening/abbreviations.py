@@ -17,7 +17,7 @@ OMITTED_LETTERS_MIN: Final = 2
 
 _VOWEL: Final = re.compile("[aeiou]")
 _WORDS_BY_INITIAL: Final = {
-    initial: tuple(words)
+    initial: tuple((word, frozenset(word)) for word in words)
     for initial, words in groupby(sorted(ABBREVIATED_WORDS), key=lambda word: word[0])
 }
 
@@ -29,9 +29,9 @@ def find_full_forms(word: str) -> tuple[str, ...]:
     letters = set(word)
     return tuple(
         full_form
-        for full_form in _WORDS_BY_INITIAL.get(word[0], ())
-        if len(word) + OMITTED_LETTERS_MIN <= len(full_form)
-        and letters.issubset(full_form)
+        for full_form, full_letters in _WORDS_BY_INITIAL.get(word[0], ())
+        if letters <= full_letters
+        and len(word) + OMITTED_LETTERS_MIN <= len(full_form)
         and _is_abbreviation(word, full_form)
     )
 

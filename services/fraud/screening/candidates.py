@@ -1,8 +1,8 @@
 """Selects the listed names that may reach a score, without losing any that would.
 
-`similarity.compare_names` is too slow for a whole list. This module computes, for all names at
-once, a lower bound of the points that each reading deducts. A name is a candidate unless every
-bound exceeds the budget. A rule that only deducts more needs no change here.
+`similarity.compare_names` is too slow for a whole list. This module computes a lower bound of the
+points that each reading deducts. A name is a candidate unless every bound exceeds the budget. A
+rule that only deducts more needs no change here.
 
 The bound for word pairs rests on one property of `word_pairs.list_pairings`: it pairs every word of
 at least one name, apart from particles. So a name costs at least the cheapest pair of each screened
@@ -12,34 +12,15 @@ word plus the listed words that are left over, or the same with the names exchan
 from collections import defaultdict
 from collections.abc import Sequence
 from functools import cache
-from typing import NamedTuple
-
-import numpy as np
-from numpy.typing import NDArray
+from itertools import accumulate
 
 from tallystick.services.fraud.screening import similarity
 from tallystick.services.fraud.screening.normalization import Name, Word
 from tallystick.services.fraud.screening.similarity import EXTRA_WORD_COST, WEAK_OVERLAP_COST
-from tallystick.services.fraud.screening.string_search import Indexes, Postings
+from tallystick.services.fraud.screening.string_search import Postings
 from tallystick.services.fraud.screening.vocabulary import PARTICLES
-from tallystick.services.fraud.screening.word_index import Costs, WordIndex
+from tallystick.services.fraud.screening.word_index import Pair, WordIndex
 from tallystick.services.fraud.screening.word_pairs import SPACING_COST, UNRELATED_WORD_COST
-
-
-class _Overlap(NamedTuple):
-    """How a screened name overlaps with listed names. Each array has one column per listed name."""
-
-    numbers: Indexes
-    screened_costs: Costs
-    """The cheapest pair of each screened word, one row per word."""
-    listed_total: Costs
-    """The sum of the cheapest pair of each listed word."""
-    missing_total: Costs
-    """The cost of the listed words that have no partner."""
-    lacks_major_word: NDArray[np.bool_]
-    """Whether one of those costs `EXTRA_WORD_COST`."""
-    shared_count: Costs
-    """The number of distinctive listed words that have a partner other than an initial."""
 
 
 class CandidateFilter:
@@ -53,24 +34,13 @@ class CandidateFilter:
         self._unspaced = Postings(names_by_form)
         self._words = WordIndex(names)
         self._name_count = len(names)
-        # The next arrays have one element per word of every name. `_owners` maps it to its name.
-        self._owners = np.arange(len(names)).repeat([len(name.words) for name in names])
+        self._first_slots = [0, *accumulate(len(name.words) for name in names)]
         leftover_cost = cache(_leftover_word_cost)
         is_distinctive = cache(similarity.is_distinctive)
-        self._unpaired_costs = np.array(
-            [leftover_cost(word, name.words.count(word)) for name in names for word in name.words]
-        )
-        self._is_distinctive = np.array(
-            [is_distinctive(word) for name in names for word in name.words], np.bool_
-        )
-
-        def sum_per_name(values: Costs | NDArray[np.bool_]) -> Costs:
-            return _sum_by_column(self._owners, values, len(names))
-
-        self._word_counts = sum_per_name(self._unpaired_costs > 0)
-        self._unpaired_totals = sum_per_name(self._unpaired_costs)
-        self._major_counts = sum_per_name(self._unpaired_costs == EXTRA_WORD_COST)
-        self._distinctive_counts = sum_per_name(self._is_distinctive)
+        self._leftover_costs = [
+            leftover_cost(word, name.words.count(word)) for name in names for word in name.words
+        ]
+        self._is_distinctive = [is_distinctive(word) for name in names for word in name.words]
 
     def select(self, name: Name, budget: float) -> list[int]:
         """Return the numbers of all names that may differ by at most `budget` points."""
@@ -78,80 +48,55 @@ class CandidateFilter:
             return list(range(self._name_count))  # even names without a similar word qualify
         edit_cost = similarity.unspaced_edit_cost(name.letter_count)
         edits_max = max(0, int((budget - SPACING_COST) / edit_cost))
-        candidate_groups = [
-            self._unspaced.find_within_edit_distance(form, edits_max)[0] for form in name.unspaced
-        ]
+        occurrences = [self._unspaced.find(form, edits_max) for form in name.unspaced]
         if name.length >= similarity.SHORT_FIELD_LENGTH:
-            candidate_groups.append(self._unspaced.find_by_prefix(name.unspaced[0]))
-        overlap = self._measure_overlap(name, budget)
-        lower_bounds = self._word_pair_lower_bounds(name, overlap, budget)
-        candidate_groups.append(overlap.numbers[lower_bounds <= budget])
-        return sorted(set(np.concatenate(candidate_groups).tolist()))
+            occurrences.append(self._unspaced.find_by_prefix(name.unspaced[0]))
+        numbers = set(memoryview(b"".join(occurrences)).cast("I")[::2])
+        costs = (_leftover_word_cost(word, name.words.count(word)) for word in name.words)
+        leftover_costs = list(filter(None, costs))
+        # With such a budget, a word without a partner may be paired with an unrelated word.
+        has_no_bound = budget >= UNRELATED_WORD_COST or not leftover_costs
+        for number, pairs in self._words.find_pairs(name, budget).items():
+            if has_no_bound or self._is_within_budget(leftover_costs, number, pairs, budget):
+                numbers.add(number)
+        return sorted(numbers)
 
-    def _measure_overlap(self, name: Name, budget: float) -> _Overlap:
-        """Find the listed names that have a word similar to one in `name`, and total their costs.
-
-        A slot is one word of one listed name. The result has one column per listed name.
+    def _is_within_budget(
+        self, leftover_costs: list[float], number: int, pairs: list[Pair], budget: float
+    ) -> bool:
+        """Return whether a listed name may cost at most `budget` word by word. `leftover_costs`
+        are those of the screened words, without particles.
         """
-        partners = [
-            group for group in self._words.find_pairable_words(name, budget) if len(group.slots)
-        ]
-        partner_slots = np.concatenate([np.empty(0, np.intp), *(group.slots for group in partners)])
-        slots, slot_indexes = _build_dense_index(partner_slots, len(self._owners))
-        name_numbers, name_indexes = _build_dense_index(self._owners[slots], self._name_count)
-        columns = name_indexes[self._owners[slots]]
-        screened_costs = np.full((len(name.words), len(name_numbers)), UNRELATED_WORD_COST)
-        slot_costs = np.full(len(slots), UNRELATED_WORD_COST)
-        is_shared = np.zeros(len(slots), bool)
-        for group in partners:
-            indexes = slot_indexes[group.slots]
-            np.minimum.at(slot_costs, indexes, group.costs)
-            np.minimum.at(screened_costs[group.position], columns[indexes], group.costs)
-            if not group.is_initial:
-                is_shared[indexes] = True
-        unpaired_costs = self._unpaired_costs[slots]
-        name_count = len(name_numbers)
-        slot_savings = (UNRELATED_WORD_COST - slot_costs) * (unpaired_costs > 0)
-        savings = _sum_by_column(columns, slot_savings, name_count)
-        paired_total = _sum_by_column(columns, unpaired_costs, name_count)
-        paired_majors = _sum_by_column(columns, unpaired_costs == EXTRA_WORD_COST, name_count)
-        shared_count = _sum_by_column(columns, is_shared & self._is_distinctive[slots], name_count)
-        return _Overlap(
-            numbers=name_numbers,
-            screened_costs=screened_costs,
-            listed_total=UNRELATED_WORD_COST * self._word_counts[name_numbers] - savings,
-            missing_total=self._unpaired_totals[name_numbers] - paired_total,
-            lacks_major_word=paired_majors < self._major_counts[name_numbers],
-            shared_count=shared_count,
-        )
-
-    def _word_pair_lower_bounds(self, name: Name, overlap: _Overlap, budget: float) -> Costs:
-        """Return the least that each overlapping name costs word by word."""
-        leftover_costs = np.array(
-            [_leftover_word_cost(word, name.words.count(word)) for word in name.words]
-        )
-        is_counted = leftover_costs > 0
-        leftover_costs = leftover_costs[is_counted]
-        pair_costs = overlap.screened_costs[is_counted]
-        screened_total: Costs = pair_costs.sum(axis=0)
-        if budget >= UNRELATED_WORD_COST or not len(leftover_costs):
-            # A word without a partner may then be paired with an unrelated word.
-            return np.minimum(screened_total, overlap.listed_total)
-        missing_costs = np.minimum(overlap.missing_total, similarity.MIDDLE_NAMES_MAX)
-        missing_costs[overlap.lacks_major_word & (overlap.shared_count <= 1)] = WEAK_OVERLAP_COST
-        is_added = pair_costs >= UNRELATED_WORD_COST
-        # A branch follows the listed name, so the first screened word must have a partner.
-        added_max = np.where(is_added[0], similarity.SURROUNDING_MAX, similarity.BRANCH_COST)
-        added_costs = np.minimum((leftover_costs[:, None] * is_added).sum(axis=0), added_max)
-        has_added_major = is_added[leftover_costs == EXTRA_WORD_COST].any(axis=0)
-        is_one_word = self._word_counts[overlap.numbers] == 1
-        added_costs[is_one_word & has_added_major & is_added[0]] = WEAK_OVERLAP_COST
-        bounds: Costs = np.minimum(
-            screened_total + missing_costs, overlap.listed_total + added_costs
-        )
-        shares_none = (overlap.shared_count == 0) & (self._distinctive_counts[overlap.numbers] > 0)
-        bounds[shares_none] = np.maximum(bounds[shares_none], WEAK_OVERLAP_COST)
-        return bounds
+        start, end = self._first_slots[number : number + 2]
+        distinctive = self._is_distinctive
+        shared = {slot for _, slot, _, is_initial in pairs if distinctive[slot] and not is_initial}
+        if not shared and budget < WEAK_OVERLAP_COST and any(distinctive[start:end]):
+            return False
+        # The cheapest pair of each screened and each listed word, without particles.
+        by_rank: dict[int, float] = {}
+        by_slot: dict[int, float] = {}
+        for rank, slot, cost, _ in pairs:
+            if rank and cost < by_rank.get(rank, UNRELATED_WORD_COST):
+                by_rank[rank] = cost
+            if self._leftover_costs[slot] and cost < by_slot.get(slot, UNRELATED_WORD_COST):
+                by_slot[slot] = cost
+        missing = [self._leftover_costs[slot] for slot in range(start, end) if slot not in by_slot]
+        if len(by_rank) == len(leftover_costs):
+            missing_cost = min(sum(missing), similarity.MIDDLE_NAMES_MAX)
+            if len(shared) <= 1 and EXTRA_WORD_COST in missing:
+                missing_cost = WEAK_OVERLAP_COST
+            if sum(by_rank.values()) + missing_cost <= budget:
+                return True
+        if any(missing):
+            return False
+        added = [cost for rank, cost in enumerate(leftover_costs, 1) if rank not in by_rank]
+        if 1 in by_rank:  # a branch follows the listed name, so the first word needs a partner
+            added_cost = min(sum(added), similarity.BRANCH_COST)
+        elif len(by_slot) == 1 and EXTRA_WORD_COST in added:
+            added_cost = WEAK_OVERLAP_COST
+        else:
+            added_cost = min(sum(added), similarity.SURROUNDING_MAX)
+        return sum(by_slot.values()) + added_cost <= budget
 
 
 def _leftover_word_cost(word: Word, occurrences: int) -> float:
@@ -159,17 +104,3 @@ def _leftover_word_cost(word: Word, occurrences: int) -> float:
     if word.text in PARTICLES:
         return 0.0
     return similarity.unpaired_word_cost(word, is_repeated=occurrences > 1)
-
-
-def _build_dense_index(numbers: Indexes, limit: int) -> tuple[Indexes, Indexes]:
-    """Return the distinct numbers, and a table from each of them to its index among them."""
-    is_present = np.zeros(limit, bool)
-    indexes = np.empty(limit, np.intp)
-    is_present[numbers] = True
-    distinct = np.flatnonzero(is_present)
-    indexes[distinct] = np.arange(len(distinct))
-    return distinct, indexes
-
-
-def _sum_by_column(columns: Indexes, values: Costs | NDArray[np.bool_], count: int) -> Costs:
-    return np.asarray(np.bincount(columns, values, count), np.float64)

@@ -14,8 +14,13 @@ from typing import Final
 
 from tallystick.services.fraud.screening.entries import BIC8, ListEntry
 from tallystick.services.fraud.screening.name_index import is_nickname
-from tallystick.services.fraud.screening.normalization import Word, normalize_name, phonetic_key
-from tallystick.services.fraud.screening.vocabulary import LEGAL_FORMS, PARTICLES, TITLES
+from tallystick.services.fraud.screening.normalization import (
+    CHARACTERS_MAX,
+    Word,
+    normalize_name,
+    phonetic_key,
+)
+from tallystick.services.fraud.screening.vocabulary import LEGAL_FORMS, NUMBERS, PARTICLES, TITLES
 
 PHRASE_WORDS_MAX: Final = 20
 SINGLE_WORD_LETTERS_MIN: Final = 5
@@ -134,6 +139,10 @@ class PhraseFinder:
 
 
 def _significant_phonetic_keys(text: str) -> frozenset[str]:
+    if text.isascii() and text.isalnum() and 1 < len(text) <= CHARACTERS_MAX:
+        plain = text.lower()  # most words need no other normalization
+        if plain not in NUMBERS:
+            return frozenset(() if plain in _INSIGNIFICANT_WORDS else (phonetic_key(plain),))
     return frozenset(word.sound for word in _list_significant_words(text))
 
 

@@ -28,11 +28,14 @@ from tallystick.services.fraud.screening.entries import decode_entries
 from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.name_index import Match, NameIndex
 from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetails
+from tallystick.services.fraud.screening.normalization import normalize_name
 
 CACHED_NAMES_MAX: Final = 500_000
 """Maximum number of cached results, which take about 150 bytes each."""
 CLEAR_ENTRIES_MAX: Final = 200_000
 """Maximum number of directory entries that are remembered as clear, at about 200 bytes each."""
+QUICK_THRESHOLD_MIN: Final = 77
+"""Below it, one shared word makes a candidate, and a search would block the event loop."""
 DETAIL_CHARACTERS_MAX: Final = 1_000
 DOCUMENT_CHARACTERS_MIN: Final = 8
 """A shorter number in a message too often equals a listed one from another register."""
@@ -127,12 +130,18 @@ class LoadedLists:
         return tuple(matches_by_key.values())
 
     async def prefetch_matches(self, *parties: ScreenedParty) -> None:
-        """Cache the results for these parties' names without blocking the event loop."""
-        by_key = {self._cache_key(party): party for party in parties}
-        if missing := {key: party for key, party in by_key.items() if key not in self._results}:
-            results = await asyncio.to_thread(list, map(self._search_name, missing.values()))
-            for key, matches in zip(missing, results, strict=True):
-                self._results.put(key, matches)
+        """Cache the results for these parties' names, and let other tasks run after each search.
+
+        A name that a validator asks about in the meantime is not searched again.
+        """
+        for party in parties:
+            if (key := self._cache_key(party)) in self._results:
+                continue
+            if self._threshold < QUICK_THRESHOLD_MIN:
+                self._results.put(key, await asyncio.to_thread(self._search_name, party))
+            else:
+                self._results.put(key, self._search_name(party))
+                await asyncio.sleep(0)
 
     def match_document(self, number: str) -> tuple[ListMatch, ...]:
         """Return the entries that have this passport, registration or other number."""
@@ -140,11 +149,11 @@ class LoadedLists:
         return tuple(map(_to_list_match, matches))
 
     def _search_name(self, party: ScreenedParty) -> tuple[ListMatch, ...]:
-        details = _get_trusted_details(party)
+        name, details = normalize_name(party.name), _get_trusted_details(party)
         matches = [
             match
             for index in self._indexes
-            for match in index.search(party.name, self._threshold, details)
+            for match in index.search(name, self._threshold, details)
         ]
         matches.sort(key=lambda match: (-match.score, match.list_name, match.entry.id))
         return tuple(map(_to_list_match, matches))

@@ -69,9 +69,11 @@ class NameIndex:
         """The number of indexed names."""
         return len(self._listed)
 
-    def search(self, text: str, threshold: int, details: PartyDetails = NO_DETAILS) -> list[Match]:
+    def search(
+        self, text: str | Name, threshold: int, details: PartyDetails = NO_DETAILS
+    ) -> list[Match]:
         """Return the entries with a name that scores at least `threshold`, best first."""
-        name = normalize_name(text)
+        name = normalize_name(text) if isinstance(text, str) else text
         if not name.words or not self._listed:
             return []
         best_matches: dict[tuple[str, str], Match] = {}

@@ -21,7 +21,7 @@ _ROMANIZATION: Final = str.maketrans(vocabulary.ROMANIZATION)
 _LEGAL_PHRASE: Final = re.compile(rf"\b(?:{'|'.join(vocabulary.LEGAL_PHRASES)})\b")
 _DOTTED: Final = re.compile(r"\b(?:[a-z]\.){1,5}[a-z]\b")
 _SOUND: Final = re.compile("|".join(vocabulary.SOUNDS))
-_REPEATED: Final = re.compile(r"(\D)\1+")
+_REPEATED: Final = re.compile(r"(\D)(?=\1)")
 _LATIN: Final = re.compile("[a-z]")
 _APOSTROPHES: Final = "'`´‘’ʻʼʾʿ"
 _FIRST_INDIC: Final = "\u0900"
@@ -133,7 +133,7 @@ def _list_unspaced_forms(written: str, words: list[str], family_words: int) -> t
 
 def phonetic_key(word: str) -> str:
     """Return a spelling that is the same for common romanizations, such as Yusuf and Youssuf."""
-    return _REPEATED.sub(r"\1", _SOUND.sub(lambda match: vocabulary.SOUNDS[match[0]], word))
+    return _REPEATED.sub("", _SOUND.sub(lambda match: vocabulary.SOUNDS[match[0]], word))
 
 
 @cache

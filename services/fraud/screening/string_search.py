@@ -1,13 +1,13 @@
 """Finds the strings of a large collection that equal, start with or resemble a query.
 
-Each letter that one string has and the other lacks takes an edit. A string's letters fit in a
-64-bit mask, so counting them for all strings takes microseconds and rules out most without losing a
-result. rapidfuzz compares the rest.
+`_name_search.c` computes the edit distances of 512 strings at once, with one bit for each. If it
+was not compiled, rapidfuzz compares the strings that share enough letters with the query.
 """
 
 import sys
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
+from functools import cached_property
 from itertools import chain
 from typing import Final
 
@@ -16,77 +16,102 @@ from numpy.typing import NDArray
 from rapidfuzz import process
 from rapidfuzz.distance import OSA
 
+try:
+    from tallystick.services.fraud.screening._name_search import find_similar
+
+    COMPILED = True
+except ImportError:
+    COMPILED = False
+
+_CHUNK: Final = 512
 _BUCKETS: Final = 32
-"""Letters are counted by code point modulo this number. A collision only weakens the filter."""
-
-Indexes = NDArray[np.intp]
-
-
-class StringSearch:
-    """An immutable collection of strings."""
-
-    def __init__(self, strings: Sequence[str]) -> None:
-        lengths = np.array([len(text) for text in strings], np.intp)
-        self._order = np.argsort(lengths, kind="stable")
-        self._lengths = lengths[self._order]
-        self._strings = np.array(strings, object)[self._order]
-        self._masks = _build_letter_masks(self._strings.tolist(), self._lengths)
-
-    def find_within_edit_distance(self, query: str, edits_max: int) -> tuple[Indexes, Indexes]:
-        """Return the indexes of the strings that at most `edits_max` insertions, deletions,
-        substitutions or transpositions turn into the query, and their distances.
-        """
-        # Filter cheaply by length and by unshared letters before computing any distance.
-        start, end = self._lengths.searchsorted(
-            (len(query) - edits_max, len(query) + edits_max + 1)
-        )
-        masks = self._masks[start:end]
-        mask = np.uint64(_letter_mask(query))
-        min_edits = np.maximum(np.bitwise_count(masks & ~mask), np.bitwise_count(~masks & mask))
-        candidates = np.flatnonzero(min_edits <= edits_max) + start
-        if not len(candidates):
-            return candidates, candidates
-        choices = self._strings[candidates].tolist()
-        distances = np.asarray(process.cdist([query], choices, scorer=OSA.distance), np.intp)[0]
-        is_within = distances <= edits_max
-        return self._order[candidates[is_within]], distances[is_within]
+"""Similar strings are compared by code points modulo this number, which keeps a to z apart. A
+collision can only lower a distance."""
 
 
 class Postings:
-    """Strings, each with the numbers of the places where it occurs."""
+    """Strings, each with the numbers of the places where it occurs.
+
+    A search returns occurrences: the place and the edit distance, as two native 32-bit integers.
+    """
 
     def __init__(self, places: Mapping[str, Sequence[int]]) -> None:
         self._keys = sorted(places)
-        self._search = StringSearch(self._keys)
         groups = [places[key] for key in self._keys]
-        self._counts = np.fromiter(map(len, groups), np.intp)
-        self._bounds = np.concatenate(([0], np.cumsum(self._counts)))
-        self._places = np.fromiter(chain.from_iterable(groups), np.intp)
+        bounds = np.cumsum([0, *map(len, groups)])
+        occurrences = np.zeros((bounds[-1], 2), np.uint32)
+        occurrences[:, 0] = np.fromiter(chain.from_iterable(groups), np.uint32)
+        self._occurrences, self._offsets = occurrences.tobytes(), (8 * bounds).data
+        # The other tables are ordered by length.
+        lengths = np.fromiter(map(len, self._keys), np.intp)
+        order = np.argsort(lengths, kind="stable")
+        self._strings, lengths = np.array(self._keys, object)[order], lengths[order]
+        planes, first_planes = _build_planes(self._strings, lengths)
+        rows = np.array((first_planes, lengths, bounds[order], bounds[order + 1]), np.uint32).T
+        self._tables = planes, rows.tobytes(), self._occurrences
+        if not COMPILED:
+            _ = self._fallback_tables  # so that no payment waits for them
 
-    def find_equal(self, key: str) -> Indexes:
-        """Return the places of this string."""
-        return self._find_range(key, key + "\0")
+    def find_by_prefix(self, prefix: str) -> bytes:
+        """Return the occurrences of the strings that start with `prefix`."""
+        start = bisect_left(self._keys, prefix)
+        end = bisect_left(self._keys, prefix + chr(sys.maxunicode))
+        return self._occurrences[self._offsets[start] : self._offsets[end]]
 
-    def find_by_prefix(self, prefix: str) -> Indexes:
-        """Return the places of the strings that start with `prefix`."""
-        return self._find_range(prefix, prefix + chr(sys.maxunicode))
-
-    def find_within_edit_distance(self, query: str, edits_max: int) -> tuple[Indexes, Indexes]:
-        """Return the places of the strings within this edit distance, and their distances."""
+    def find(self, query: str, edits_max: int = 0) -> bytes:
+        """Return the occurrences of the strings that at most `edits_max` insertions, deletions,
+        substitutions or transpositions turn into the query.
+        """
         if not edits_max:
-            places = self.find_equal(query)
-            return places, np.zeros_like(places)
-        indexes, distances = self._search.find_within_edit_distance(query, edits_max)
-        if not len(indexes):
-            return indexes, distances
-        counts = self._counts[indexes]
-        offsets = (self._bounds[indexes] - (counts.cumsum() - counts)).repeat(counts)
-        return self._places[offsets + np.arange(len(offsets))], distances.repeat(counts)
+            start = bisect_left(self._keys, query)
+            end = start + (query in self._keys[start : start + 1])
+            return self._occurrences[self._offsets[start] : self._offsets[end]]
+        if COMPILED:
+            return find_similar(self._tables, query, edits_max)
+        strings, masks, (_, lengths, firsts, ends) = self._fallback_tables
+        start, end = lengths.searchsorted((len(query) - edits_max, len(query) + edits_max + 1))
+        # Each letter that one string has and the other lacks takes an edit.
+        masks, mask = masks[start:end], np.uint64(_letter_mask(query))
+        min_edits = np.maximum(np.bitwise_count(masks & ~mask), np.bitwise_count(~masks & mask))
+        if not len(candidates := np.flatnonzero(min_edits <= edits_max) + start):
+            return b""
+        queries, choices = [_fold_letters(query)], strings[candidates].tolist()
+        distances = np.asarray(process.cdist(queries, choices, scorer=OSA.distance), np.intp)[0]
+        is_within = distances <= edits_max
+        firsts, ends = firsts[candidates[is_within]], ends[candidates[is_within]]
+        counts = ends - firsts
+        rows = (ends - counts.cumsum()).repeat(counts) + np.arange(counts.sum())
+        occurrences = np.frombuffer(self._occurrences, np.uint32).reshape(-1, 2)[rows]
+        occurrences[:, 1] = distances[is_within].repeat(counts)
+        return bytes(occurrences.tobytes())
 
-    def _find_range(self, first: str, end: str) -> Indexes:
-        start = bisect_left(self._keys, first)
-        stop = bisect_left(self._keys, end)
-        return self._places[self._bounds[start] : self._bounds[stop]]
+    @cached_property
+    def _fallback_tables(self) -> tuple[NDArray[np.object_], NDArray[np.uint64], NDArray[np.intp]]:
+        strings = np.array(list(map(_fold_letters, self._strings)), object)
+        columns = np.frombuffer(self._tables[1], np.uint32).reshape(-1, 4).T.astype(np.intp, "C")
+        return strings, np.fromiter(map(_letter_mask, self._strings), np.uint64), columns
+
+
+def _build_planes(
+    strings: NDArray[np.object_], lengths: NDArray[np.intp]
+) -> tuple[bytes, list[int]]:
+    """Return, for each chunk of strings, position and letter, a bitmap of the strings that have it
+    there. Also return the number of the first bitmap of each string's chunk.
+    """
+    planes, first_planes = bytearray(), []
+    for start in range(0, len(strings), _CHUNK):
+        chunk_lengths = lengths[start : start + _CHUNK]
+        text = "".join(strings[start : start + _CHUNK]).encode("utf-32-le")
+        owners, positions = np.nonzero(np.arange(chunk_lengths[-1]) < chunk_lengths[:, None])
+        bits = np.zeros((chunk_lengths[-1], _BUCKETS, _CHUNK), bool)
+        bits[positions, np.frombuffer(text, "<u4") % _BUCKETS, owners] = True
+        first_planes += [8 * len(planes) // _CHUNK] * len(chunk_lengths)
+        planes += np.packbits(bits, bitorder="little").view("<u8").astype(np.uint64).tobytes()
+    return bytes(planes), first_planes
+
+
+def _fold_letters(text: str) -> bytes:
+    return bytes([ord(letter) % _BUCKETS for letter in text])
 
 
 def _letter_mask(text: str) -> int:
@@ -97,18 +122,3 @@ def _letter_mask(text: str) -> int:
         twice |= once & bit
         once |= bit
     return twice << _BUCKETS | once
-
-
-def _build_letter_masks(strings: Sequence[str], lengths: Indexes) -> NDArray[np.uint64]:
-    """Return the `_letter_mask` of each string. The strings must be sorted by length."""
-    code_points = np.frombuffer("".join(strings).encode("utf-32-le"), np.uint32)
-    bits = np.uint64(1) << (code_points % _BUCKETS).astype(np.uint64)
-    starts = np.cumsum(lengths) - lengths
-    once, twice = np.zeros((2, len(strings)), np.uint64)
-    for position in range(lengths.max(initial=0)):
-        first = lengths.searchsorted(position + 1)
-        letters = bits[starts[first:] + position]
-        twice[first:] |= once[first:] & letters
-        once[first:] |= letters
-    masks: NDArray[np.uint64] = twice << np.uint64(_BUCKETS) | once
-    return masks

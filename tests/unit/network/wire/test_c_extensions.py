@@ -10,6 +10,7 @@ import pytest
 from tallystick.network.proofs import state_map
 from tallystick.network.wire import hashing
 from tallystick.node.storage import paged_table, row_crypto
+from tallystick.services.fraud.screening import string_search
 from tests.unit.network.wire.python_fallbacks import load_pure_python
 
 EXTENSIONS = {
@@ -17,6 +18,7 @@ EXTENSIONS = {
     "_state_map": state_map,
     "_rows": row_crypto,
     "_entries": paged_table,
+    "_name_search": string_search,
 }
 
 

@@ -1,10 +1,7 @@
 """Which names match a list entry, how a match is explained, and how accurate matching is."""
 
-import random
-
 import msgspec
 import pytest
-from rapidfuzz.distance import OSA
 
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.screening.entries import Document, ListEntry
@@ -18,9 +15,7 @@ from tallystick.services.fraud.screening.evaluation import (
 from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.name_index import NameIndex
 from tallystick.services.fraud.screening.namesakes import PartyDetails
-from tallystick.services.fraud.screening.normalization import normalize_name
-from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD, compare_names
-from tallystick.services.fraud.screening.string_search import StringSearch
+from tallystick.services.fraud.screening.similarity import DEFAULT_THRESHOLD
 
 ENTRIES = (
     ListEntry("1", "person", "VARNIK, Oskel Yurievich", weak_aliases=("Old Heron", "Tiny")),
@@ -108,20 +103,6 @@ def test_shared_name_matches_all_entries():
     assert len(NameIndex({"": entries}).search("Oskel Varnik", 80)) == len(entries)
 
 
-def test_letter_prefilter_never_drops_similar_string():
-    rng = random.Random(1)
-    strings = ["".join(rng.choices("abcd!é語", k=rng.randint(1, 9))) for _ in range(300)]
-    search = StringSearch(strings)
-    for query in strings[:30]:
-        for edits_max in (1, 2, 3):
-            expected = [
-                i for i, text in enumerate(strings) if OSA.distance(query, text) <= edits_max
-            ]
-            assert (
-                sorted(search.find_within_edit_distance(query, edits_max)[0].tolist()) == expected
-            )
-
-
 @pytest.mark.parametrize(
     ("screened", "listed"),
     [
@@ -176,65 +157,6 @@ def test_similar_names_of_other_parties_do_not_match(screened, listed):
 
 def test_transliterated_umlauts_lower_score_by_one_point_each():
     assert score_pair("Juergen Mueller-Koehler", "Jürgen Müller-Köhler") == 97
-
-
-@pytest.mark.parametrize("threshold", [50, 66, 80, 92])
-def test_index_search_matches_pairwise_scoring(threshold):
-    rng = random.Random(threshold)
-    words = [
-        "abd",
-        "al",
-        "rahman",
-        "abdulrahman",
-        "de",
-        "la",
-        "dela",
-        "yusuf",
-        "youssef",
-        "mohd",
-        "muhammad",
-        "m",
-        "y",
-        "varnik",
-        "varnick",
-        "müller",
-        "mueller",
-        "li",
-        "wei",
-        "liwei",
-        "wang",
-        "bank",
-        "bk",
-        "intl",
-        "international",
-        "trading",
-        "trdg",
-        "ltd",
-        "co",
-        "branch",
-        "7",
-        ",",
-        "-",
-        "oskel",
-        "kervellat",
-        "kervelat",
-        "karvallat",
-        "kerv",
-    ]
-
-    def invent_name() -> str:
-        return rng.choice((" ", " ", " ", "")).join(rng.choices(words, k=rng.randint(1, 5)))
-
-    texts = [invent_name() for _ in range(60)]
-    index = NameIndex({"": [ListEntry(str(i), "other", text) for i, text in enumerate(texts)]})
-    names, hit_count = list(map(normalize_name, texts)), 0
-    for text in texts[:40]:
-        query = rng.choice((invent_name(), f"{text} {invent_name()}", text[:-2], text[2:]))
-        scores = [compare_names(normalize_name(query), name).score for name in names]
-        expected = {str(i): score for i, score in enumerate(scores) if score >= threshold}
-        assert {match.entry.id: match.score for match in index.search(query, threshold)} == expected
-        hit_count += len(expected)
-    assert hit_count
 
 
 PERSON = ListEntry(
