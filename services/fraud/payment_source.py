@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
-from sqlalchemy import ColumnElement, Select, bindparam, func, select
+from sqlalchemy import ColumnElement, Select, Table, bindparam, func, select
 
 from tallystick.network.proofs.governance_records import Limit
 from tallystick.network.proofs.outcome_checks import UNAUTHORISED
@@ -96,7 +96,7 @@ def fetch_payments_after(
     get_caps = _make_payment_limit_lookup(make_limits_lookup(snapshot))
     payments = _build_payments(snapshot, rows, get_caps, with_parties)
     end_position = last_position if len(rows) < payments_max else rows[-1].position
-    last_change_query = select(func.max(snapshot.tables.changes.c.position))
+    last_change_query = _select_last_position(snapshot.tables.changes)
     last_change_position = snapshot.connection.scalar(last_change_query) or 0
     next_block_caps = get_caps(snapshot.as_of.height + 1)
     return PaymentBatch(
@@ -220,6 +220,11 @@ def _select_legs(tables: Tables) -> Select[*tuple[Any, ...]]:
             assets.c.exponent.is_not(None),
         )
     )
+
+
+@lru_cache(maxsize=2)
+def _select_last_position(changes: Table) -> Select[*tuple[Any, ...]]:
+    return select(func.max(changes.c.position))
 
 
 def poll_payments(snapshot: ReadSnapshot, position: int, payments_max: int) -> PaymentBatch | None:

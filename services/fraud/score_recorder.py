@@ -14,7 +14,7 @@ from zlib import crc32
 
 import msgspec
 from msgspec import Struct
-from sqlalchemy import Connection, delete, func, insert, select, text, update
+from sqlalchemy import Connection, bindparam, delete, func, insert, select, text, update
 
 from tallystick.common.time_units import HOUR_MS
 from tallystick.services.books.compliance.alerts.store import NewAlert, raise_alerts
@@ -46,6 +46,9 @@ HOURLY_MAX: Final = 20
 officer no new information.
 """
 _BATCH_SIZE: Final = 500
+_DELETE_RANGE: Final = delete(SCORED_RANGES).filter_by(after=bindparam("at"))
+_DELETE_CHECKSUMS: Final = delete(SCORE_CHECKSUMS).where(SCORE_CHECKSUMS.c.after >= bindparam("at"))
+_RECORDED_POSITION: Final = select(func.max(SCORED_RANGES.c.until))
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _IS_PAYER_FEATURE: Final = [
     not name.startswith(("payee_", "comes_back", "pair_returned")) for name in NAMES
@@ -255,12 +258,12 @@ def write_results(
     expect_messages(connection, buffer.without_message, now_ms)
     raise_alerts(connection, buffer.rule_alerts, buffer.vault)
     for scored_range in buffer.scored_ranges.values():
-        connection.execute(delete(SCORED_RANGES).where(SCORED_RANGES.c.after == scored_range.after))
+        connection.execute(_DELETE_RANGE, {"at": scored_range.after})
         connection.execute(insert(SCORED_RANGES), msgspec.structs.asdict(scored_range))
         announce(connection, Topic.SCORES)
     if buffer.checksums:
         after, encoded = buffer.written_until, _ENCODER.encode(buffer.checksums)
-        connection.execute(delete(SCORE_CHECKSUMS).where(SCORE_CHECKSUMS.c.after >= after))
+        connection.execute(_DELETE_CHECKSUMS, {"at": after})
         connection.execute(insert(SCORE_CHECKSUMS), {"after": after, "checksums": encoded})
     connection.execute(delete(HEALTH))
     row = {"number": 1, "told_ms": now_ms, "health": msgspec.json.encode(health)}
@@ -269,7 +272,7 @@ def write_results(
 
 def read_recorded_position(connection: Connection) -> int:
     """Return the position up to which scores have been recorded."""
-    position = connection.scalar(select(func.max(SCORED_RANGES.c.until)))
+    position = connection.scalar(_RECORDED_POSITION)
     return BEFORE_ALL if position is None else int(position)
 
 

@@ -7,9 +7,9 @@ modules.
 
 from collections.abc import Callable, Iterable, Iterator
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from sqlalchemy import func, literal_column, select
+from sqlalchemy import Select, Table, func, literal_column, select
 
 from tallystick.common.errors import fail_invariant
 from tallystick.network.proofs.base_state import ROLE_PREFIX, BaseState
@@ -116,16 +116,17 @@ def load_rule_changes(snapshot: ReadSnapshot) -> tuple[SettledChange, ...]:
 
     Includes changes after the snapshot's height.
     """
-    changes = snapshot.tables.changes.c
-    # The literal must match the index predicate exactly.
-    is_rule_change = changes.only_tiers == literal_column("0")
-    rows = snapshot.connection.execute(
-        select(changes.position, changes.body).where(is_rule_change).order_by(changes.position)
-    )
+    rows = snapshot.connection.execute(_select_rule_changes(snapshot.tables.changes))
     signed = [SettledChange(row.position, decode_change(row.body)) for row in rows]
-    bases = load_governance_bases(snapshot)
+    bases = load_governance_bases(snapshot) if snapshot.gaps else ()
     implied = [change for gap, base in bases for change in _iter_gap_changes(snapshot, gap, base)]
     return tuple(sorted(signed + implied, key=lambda change: change.position))
+
+
+@lru_cache(maxsize=2)
+def _select_rule_changes(changes: Table) -> Select[*tuple[Any, ...]]:
+    is_rule_change = changes.c.only_tiers == literal_column("0")  # exactly the index predicate
+    return select(*changes.c["position", "body"]).where(is_rule_change).order_by(changes.c.position)
 
 
 def _iter_gap_changes(snapshot: ReadSnapshot, gap: Gap, base: BaseState) -> Iterator[SettledChange]:

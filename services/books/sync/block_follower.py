@@ -22,6 +22,8 @@ from tallystick.common.errors import OperationalError, require_present
 from tallystick.common.tracing import Traces
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
+from tallystick.network.wire.transactions import Attest
+from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, starts_with_fields
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.shard import record_or_check_shard
@@ -442,11 +444,25 @@ class BlockFollower:
 async def collect_batch(queue: asyncio.Queue[FetchedRange], wait_s: float) -> list[FetchedRange]:
     """Collect the block ranges for one transaction, waiting up to `wait_s` for more.
 
-    Returns at least one range, and stops early at `BATCH_PAYMENTS` payments.
+    Returns at least one range, and stops early at `BATCH_PAYMENTS` payments. Attestations alone
+    wait up to `BATCH_WAIT_S_MAX` longer, to share the commit of their payments.
     """
     batch = list[FetchedRange]()
     with suppress(TimeoutError):
         async with asyncio.timeout(wait_s):
             while sum(fetched.block_range.payments for fetched in batch) < BATCH_PAYMENTS:
                 batch.append(await queue.get())
-    return batch or [await queue.get()]
+    batch = batch or [await queue.get()]
+    with suppress(TimeoutError):
+        async with asyncio.timeout(BATCH_WAIT_S_MAX):
+            while len(batch) < QUEUED_RANGES_MAX and _has_only_attestations(batch):
+                batch.append(await queue.get())
+    return batch
+
+
+def _has_only_attestations(batch: Sequence[FetchedRange]) -> bool:
+    blocks = [block for fetched in batch for block in fetched.block_range.blocks]
+    bodies = [block.bodies[index] for block in blocks for index in block.ordered_indexes]
+    if not bodies or any(block.deferred_indexes for block in blocks):
+        return False
+    return all(starts_with_fields(body, NUMBER_BY_KIND[Attest]) for body in bodies)

@@ -12,7 +12,7 @@ The fraud service makes the changes that depend on the ledger, and the gateway s
 from collections.abc import Collection, Iterable
 from typing import Final, Literal, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, insert, select, update
+from sqlalchemy import ColumnElement, Connection, bindparam, insert, select, update
 
 from tallystick.services.books.compliance.screening.hits import BlockedPayment, HitState
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
@@ -81,11 +81,15 @@ def update_payment(connection: Connection, /, payment: StoppedPayment, **values:
     return bool(change_rows(connection, Topic.RECORDS, statement.values(**values)))
 
 
+_SELECT: Final = select(*(STOPPED.c[name] for name in StoppedPayment._fields))
+_BY_IDS: Final = _SELECT.where(STOPPED.c.payment.in_(bindparam("ids"))).order_by(STOPPED.c.due_ms)
+
+
 def load_stopped_payments(
     connection: Connection, *conditions: ColumnElement[bool], limit: int | None = None
 ) -> list[StoppedPayment]:
     """Return the payments that meet all conditions. Those that are due first come first."""
-    query = select(*(STOPPED.c[name] for name in StoppedPayment._fields)).where(*conditions)
+    query = _SELECT.where(*conditions)
     rows = connection.execute(query.order_by(STOPPED.c.due_ms).limit(limit))
     return [StoppedPayment(*row) for row in rows]
 
@@ -97,7 +101,7 @@ def find_stopped_payments(
     return {
         (payment.payer, payment.payment): payment
         for batch in batched(payment_ids)
-        for payment in load_stopped_payments(connection, STOPPED.c.payment.in_(batch))
+        for payment in map(StoppedPayment._make, connection.execute(_BY_IDS, {"ids": batch}))
         if payment.bank == bank
     }
 

@@ -7,11 +7,12 @@ transactions of every kind, except markers, are counted under their reason.
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import astuple
-from sqlalchemy import Connection, insert, select
+from sqlalchemy import Connection, Select, Table, bindparam, insert, select
 
 from tallystick.services.books.database.shard import Shard
 from tallystick.services.books.database.tables import Tables
@@ -117,11 +118,13 @@ def _net_amount(row: list[int] | None) -> int:
     return 0 if row is None else row[_RECEIVED] - row[_SENT]
 
 
+@lru_cache(maxsize=2)
+def _select_flows(flows: Table) -> Select[*tuple[Any, ...]]:
+    return select(flows).where(flows.c.quarter.in_(bindparam("quarters", expanding=True)))
+
+
 def _read_flows(connection: Connection, tables: Tables, quarters: Iterable[int]) -> FlowSums:
-    flows = tables.flows
-    rows: Iterable[Any] = connection.execute(
-        select(flows).where(flows.c.quarter.in_(sorted(quarters)))
-    )
+    rows = connection.execute(_select_flows(tables.flows), {"quarters": sorted(quarters)})
     return {
         (row.quarter, row.bank, row.asset, row.reason): [
             getattr(row, name) for name in _SUM_COLUMNS

@@ -1,9 +1,12 @@
 """The follower batches pending and imminent blocks into one database transaction, up to a limit."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
+from tallystick.network.wire.transactions import Attest
+from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.services.books.sync import block_follower
 from tallystick.services.books.sync.block_follower import FetchedRange, collect_batch
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
@@ -58,3 +61,22 @@ async def test_first_range_after_idle_is_returned_immediately() -> None:
         await asyncio.sleep(0)
     queue.put_nowait(fetched)
     assert await task == [fetched]
+
+
+@pytest.mark.parametrize(
+    ("outcome_count", "wait_s", "range_count"),
+    [(1, LONG_TIMEOUT_S, 2), (2, LONG_TIMEOUT_S, 1), (1, 0, 1)],
+    ids=["payment follows", "block also ends a pending payment", "payment is late"],
+)
+async def test_attestation_waits_for_its_payment(monkeypatch, outcome_count, wait_s, range_count):
+    monkeypatch.setattr(block_follower, "BATCH_WAIT_S_MAX", wait_s)
+    queue, (first, second) = asyncio.Queue(), build_ranges(2)
+    attestation = TRANSACTION.encode(Attest(0, 0, bytes(20), bytes(32), 0, bytes(32), 1, 0, b""))
+    block = first.block_range.blocks[0]
+    block = replace(block, bodies=(attestation,), outcomes=block.outcomes[:outcome_count])
+    queue.put_nowait(replace(first, block_range=replace(first.block_range, blocks=(block,))))
+    task = asyncio.create_task(collect_batch(queue, 0))
+    for _ in range(10):
+        await asyncio.sleep(0)
+    queue.put_nowait(second)
+    assert len(await task) == range_count
