@@ -77,7 +77,7 @@ class Campaign:
             inject(fault, file_size, time.monotonic() - started_s)
             self.fault_counts[fault] += 1
             self.traffic.count_tasks()
-        wait_until(self.traffic.has_sent_every_kind, "the hubs have stopped sending", 5 * BUSY_S)
+        wait_until(self.traffic.has_sent_every_kind, "the hubs have stopped paying", 5 * BUSY_S)
         return self.traffic.finish(self.sanctions.review_hits)
 
     def summarize(self) -> str:
@@ -89,7 +89,8 @@ class Campaign:
             f"{faults}\n{kinds['pacs.008']} payments, {kinds['pacs.004']} returns and "
             f"{len(records.recalls)} recalls; {len(records.stopped)} payments of listed or frozen "
             f"parties; {failures} failed requests; "
-            f"{len(self.traffic.unconfirmed)} submissions were neither stored nor resent"
+            f"{len(self.traffic.unconfirmed)} submissions were neither stored nor resent\n"
+            f"instant payments: {dict(self.traffic.count_instant_statuses().most_common())}"
         )
 
     def _lose_data(self, fault: str, file_size: int, elapsed_s: float) -> None:
@@ -108,6 +109,7 @@ class Campaign:
             sanctions.send_stopped_payments()
             pending.add()
             traffic.send_file(bank.bic, file_size)
+            traffic.send_instant_payments()
             time.sleep(self.rng.uniform(0.2, 1.0 + file_size / 400))
         if fault != "gap":
             require_lost_message(traffic, pending.orders[-1].uetr)
@@ -115,6 +117,7 @@ class Campaign:
             traffic.records.forgotten |= {
                 order.uetr for order in exposed if order.debtor.bic == bank.bic
             }
+            traffic.lost_offers |= {o.uetr for o in [*traffic.sent_s] if o.creditor.bic == bank.bic}
             sanctions.recover()
         bank.wait_until_ready()
         traffic.is_paused = False
@@ -140,6 +143,7 @@ class Campaign:
         else:
             self.traffic.send_file(network.bank_a.bic, file_size)
         self.sanctions.send_stopped_payments()
+        self.traffic.send_instant_payments()
         time.sleep(rng.uniform(0.0, 0.2 + file_size / 400))
         self._disrupt(fault, victim, service)
         bank.wait_until_ready()

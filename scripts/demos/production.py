@@ -16,7 +16,13 @@ from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import Final
 
-from demos import production_approval, production_customers, production_day, production_sanctions
+from demos import (
+    production_approval,
+    production_customers,
+    production_day,
+    production_instant,
+    production_sanctions,
+)
 from demos.network import format_money, require_settled
 from localnet.consortium import Consortium
 from localnet.gateway import open_root_wallet
@@ -34,6 +40,7 @@ SCENES: Final[Sequence[Callable[[production_day.ProductionDay], None]]] = (
     production_day.return_payment,
     production_day.recall_payment,
     production_day.reject_payment,
+    production_instant.pay_instantly,
     production_approval.approve_large_payment,
     production_day.onboard_customer,
     production_customers.open_structuring_case,

@@ -14,6 +14,13 @@ STOPPED: Final = ("RJCT MS03", "RJCT DS02")
 RECALLED: Final = "RJCT DS02"
 EXPIRED: Final = ("RJCT AB03", "RJCT AM04")
 """The statuses of a payment whose time for an approval, a review or the queue has run out."""
+OFFER, OFFER_STATUS = "offer", "offer status"
+"""The kinds of event that only the payee's hub of an instant payment has."""
+ACCEPTED, REFUSED, IGNORED = "instant", "instant, refused", "instant, ignored"
+"""The texts of instant payments, which tell the payee's hub how to answer."""
+REFUSAL: Final = "AC04"
+TIMED_OUT: Final = ("RJCT AB03", "RJCT AB05", "RJCT AB06", "RJCT AB08", "RJCT MS03")
+"""The statuses of an instant payment during an outage. MS03 stands for missing screening."""
 
 _INTERIM_CODES: Final = ("PDNG", "PDCR")
 
@@ -56,6 +63,14 @@ class HubRecords:
     def list_finished(self) -> set[tuple[str, str]]:
         """Return the message type and UETR of all that has a final status in an outbox."""
         return {_get_subject(event) for event in self.events if event.id and _is_final(event)}
+
+    def group_offer_statuses(self) -> dict[str, set[str]]:
+        """Return the payee's statuses, other than PDNG, for each instant payment that it knows."""
+        statuses: dict[str, set[str]] = {e.uetr: set() for e in self.events if e.kind == OFFER}
+        for event in self.events:
+            if event.kind == OFFER_STATUS and not event.code.startswith(_INTERIM_CODES):
+                statuses.setdefault(event.uetr, set()).add(event.code[:4])
+        return statuses
 
 
 def _is_final(event: Event) -> bool:
@@ -100,11 +115,15 @@ def audit(
     withheld = stopped.intersection(settled) - outgoing
     problems += [f"listed or frozen money moved: {entry}" for entry in outgoing & settled.keys()]
     problems += _compare_blocks(withheld, outgoing, blocked_minor)
+    problems += _compare_offers(records, settled, withheld)
+    instant = {Transfer.from_order(o): o.text for o in records.orders if o.acceptance_time}
     for entry in ordered:
         is_recalled = entry.kind == PAYMENT and entry.uetr in records.recalls
         expected = {"ACSC", *([RECALLED] if is_recalled else ())}
         expected.update(EXPIRED if entry.uetr in records.overdue else ())
         expected.update((*STOPPED, *EXPIRED) if entry in outgoing else ())
+        expected.update(TIMED_OUT if entry in instant else ())
+        expected.update([f"RJCT {REFUSAL}"] if instant.get(entry) == REFUSED else ())
         for code in codes[entry[:2]]:
             if (code == "ACSC") != (entry in settled):
                 problems.append(f"status contradicts the ledger: {code} for {entry}")
@@ -120,6 +139,23 @@ def audit(
     problems += _compare_deliveries(records.events, settled, withheld)
     problems += _compare_balances(records, ledger, balances, opening_minor)
     return problems
+
+
+def _compare_offers(
+    records: HubRecords, settled: Collection[Transfer], withheld: Collection[Transfer]
+) -> Iterator[str]:
+    """The payee's hub must have the ledger's outcome of each payment that was offered or paid."""
+    statuses = records.group_offer_statuses()
+    offered = {event.uetr for event in records.events if event.kind == OFFER}
+    for order in (order for order in records.orders if order.acceptance_time):
+        entry, actual = Transfer.from_order(order), statuses.get(order.uetr, set())
+        if entry in settled and (order.text in (REFUSED, IGNORED) or order.uetr not in offered):
+            yield f"paid without acceptance: {entry}"
+        expected = "ACWP" if entry in withheld else "ACSC" if entry in settled else "RJCT"
+        if actual - {expected, *(["ACWP"] if entry in settled else ())}:
+            yield f"offer's status contradicts the ledger: {sorted(actual)} for {entry}"
+        elif expected not in actual and order.uetr in offered:
+            yield f"offer has no final status: {entry}"
 
 
 def _compare_recalls(

@@ -4,13 +4,14 @@ import random
 import uuid
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from typing import Final
 from xml.sax.saxutils import escape
 
 NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
 TRANSFER, RETURN = "pacs.008.001.08", "pacs.004.001.09"
 
+_INSTANT: Final = "<PmtTpInf><LclInstrm><Cd>INST</Cd></LclInstrm></PmtTpInf>"
 _COUNTRIES: Final = {"DE": ("Bonn", 18), "FR": ("Lyon", 23), "AT": ("Graz", 16), "ES": ("Vigo", 20)}
 """For each country, a town and the number of IBAN digits after the check digits."""
 
@@ -39,6 +40,8 @@ class Order:
     message_type: str = TRANSFER
     deadline: datetime | None = None
     """When the payment is rejected if it is still queued or held."""
+    acceptance_time: str = ""
+    """The `AccptncDtTm` of an instant payment."""
 
     @property
     def reference(self) -> str:
@@ -71,6 +74,10 @@ def generate_message_id() -> str:
     return f"Q{uuid.uuid4().hex[:16].upper()}"
 
 
+def format_acceptance_time(age_s: float = 0.0) -> str:
+    return (datetime.now(UTC) - timedelta(seconds=age_s)).isoformat(timespec="milliseconds")
+
+
 def render_transfer(order: Order, value_date: date) -> str:
     """Return a pacs.008."""
     debtor, creditor, deadline = order.debtor, order.creditor, ""
@@ -81,8 +88,9 @@ def render_transfer(order: Order, value_date: date) -> str:
         "FIToFICstmrCdtTrf",
         f"{_render_payment_header(order)}<CdtTrfTxInf><PmtId><InstrId>I{order.reference}</InstrId>"
         f"<EndToEndId>E{order.reference}</EndToEndId><UETR>{order.uetr}</UETR></PmtId>"
+        f"{_INSTANT if order.acceptance_time else ''}"
         f"{_render_amount('IntrBkSttlmAmt', order)}<IntrBkSttlmDt>{value_date}</IntrBkSttlmDt>"
-        f"{deadline}<ChrgBr>SHAR</ChrgBr>{_render_agents(order)}"
+        f"{deadline}{_render_acceptance(order)}<ChrgBr>SHAR</ChrgBr>{_render_agents(order)}"
         f"{_render_party('Dbtr', debtor)}{_render_agent('DbtrAgt', debtor.bic)}"
         f"{_render_agent('CdtrAgt', creditor.bic)}{_render_party('Cdtr', creditor)}"
         f"<RmtInf><Ustrd>{escape(order.text)}</Ustrd></RmtInf></CdtTrfTxInf>",
@@ -145,6 +153,30 @@ def render_status_request(order: Order) -> str:
     )
 
 
+def render_offer_answer(order: Order, refusal: str = "") -> str:
+    """Return the pacs.002 that accepts an instant payment, or refuses it with a reason code."""
+    reason = refusal and f"<StsRsnInf><Rsn><Cd>{refusal}</Cd></Rsn></StsRsnInf>"
+    return _render_document(
+        "pacs.002.001.10",
+        "FIToFIPmtStsRpt",
+        f"<GrpHdr><MsgId>{generate_message_id()}</MsgId>{_render_time()}</GrpHdr><TxInfAndSts>"
+        f"{_render_original(order)}<TxSts>{'RJCT' if refusal else 'ACCP'}</TxSts>{reason}"
+        "</TxInfAndSts>",
+    )
+
+
+def render_offer_status_request(order: Order) -> str:
+    """Return the pacs.028 with which the payee's hub asks about an instant payment."""
+    return _render_document(
+        "pacs.028.001.03",
+        "FIToFIPmtStsReq",
+        f"<GrpHdr><MsgId>{generate_message_id()}</MsgId>{_render_time()}</GrpHdr>"
+        f"<TxInf>{_render_original(order)}{_render_acceptance(order)}<OrgnlTxRef>"
+        f"{_render_agent('DbtrAgt', order.debtor.bic)}"
+        f"{_render_agent('CdtrAgt', order.creditor.bic)}</OrgnlTxRef></TxInf>",
+    )
+
+
 def render_report_request(message_id: str, bic: str, kind: str, day: date) -> str:
     """Return a camt.060 that names no account, and so asks for the settlement account."""
     return _render_document(
@@ -164,6 +196,10 @@ def _render_document(message_type: str, tag: str, body: str) -> str:
 
 def _render_time() -> str:
     return f"<CreDtTm>{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}</CreDtTm>"
+
+
+def _render_acceptance(order: Order) -> str:
+    return order.acceptance_time and f"<AccptncDtTm>{order.acceptance_time}</AccptncDtTm>"
 
 
 def _render_payment_header(order: Order) -> str:

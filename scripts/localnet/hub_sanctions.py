@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any, Final
 
-from localnet.hub_audit import PAYMENT
+from localnet.hub_audit import ACCEPTED, PAYMENT
 from localnet.hub_messages import Customer, Order, format_amount, generate_customer
 from localnet.hub_pending import LARGE_MINOR, poll_wallets
 from localnet.hub_traffic import AMOUNT_MINOR_MAX, HubTraffic
@@ -55,10 +55,11 @@ class Sanctions:
         return self.traffic.network.redundant_bank
 
     def send_stopped_payments(self, party_count: int = 1) -> None:
-        """Send a payment to and from each of the latest listed and frozen parties."""
+        """Pay to and from each of the latest listed and frozen parties, and once instantly."""
         for party in *self.listed[-party_count:], *self.frozen[-party_count:]:
             for is_outgoing in True, False:
                 self._send_stopped(self._generate_order(party, is_outgoing))
+            self._send_stopped(self._generate_order(party, self.rng.random() < 0.5, ACCEPTED))
 
     def restrict_pending_parties(self) -> None:
         """List a creditor and freeze a debtor while each has a queued and an unapproved payment."""
@@ -185,9 +186,9 @@ class Sanctions:
         self.traffic.records.stopped.update(orders)
         self.traffic.send_payments(orders)
 
-    def _generate_order(self, party: Customer, is_outgoing: bool) -> Order:
+    def _generate_order(self, party: Customer, is_outgoing: bool, text: str = "Invoice") -> Order:
         payer = self.bank if is_outgoing else self.traffic.network.bank_a
-        order = self.traffic.generate_order(payer.bic, self.rng)
+        order = self.traffic.generate_order(payer.bic, self.rng, text)
         order = replace(order, amount_minor=next(self._amounts))
         is_debtor = party.bic == payer.bic
         return replace(order, debtor=party) if is_debtor else replace(order, creditor=party)

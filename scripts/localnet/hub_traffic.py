@@ -5,6 +5,7 @@ import sqlite3
 import threading
 import time
 import uuid
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
@@ -16,7 +17,7 @@ from itertools import cycle
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from localnet import hub_messages
+from localnet import hub_audit, hub_messages
 from localnet.consortium import Consortium
 from localnet.https_hub import Event, HttpsHub
 from localnet.hub_audit import PAYMENT, RETURN, HubRecords, Transfer, audit
@@ -25,7 +26,11 @@ from localnet.network import BUSY_S, ScriptError
 from localnet.production import OPENING_BALANCE, ProductionNetwork
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 
-MIX: Final = (*("payment",) * 5, "once", "once", "pain.001", "return", "recall", "early recall")
+MIX: Final = (
+    *("payment",) * 3,
+    *(hub_audit.ACCEPTED, "once") * 2,
+    *("pain.001", "return", "recall", "early recall"),
+)
 """The kinds of submission, which take turns. `once` is a payment that the hub never resends."""
 AMOUNT_MINOR_MAX: Final = 500
 """Keeps hours of traffic within the gateways' daily signing limits."""
@@ -62,6 +67,8 @@ class HubTraffic:
         self.sent_s: dict[Order, float] = {}
         self.unconfirmed: list[Sequence[Order]] = []
         """The submissions that got no response, are not resent, and are not known to be stored."""
+        self.lost_offers: set[str] = set()
+        """The UETRs of the offers that the redundant bank may have lost, and must ask about."""
         self.is_paused = False
         self._submissions: list[Submission] = []
         self._rng, self._lock = random.Random(seed), threading.RLock()
@@ -71,7 +78,7 @@ class HubTraffic:
         self._payments: dict[str, Order] = {}
         self._returned: set[str] = set()
         self._pool = ThreadPoolExecutor(4 * REQUESTS_MAX)
-        self._tasks: list[Future[None]] = []
+        self._tasks: list[Future[object]] = []
 
     def start(self, per_s: float, mix: Sequence[str] = MIX) -> None:
         """Start both hubs. Each makes `per_s` submissions a second."""
@@ -93,9 +100,23 @@ class HubTraffic:
     def send_payments(self, orders: Sequence[Order]) -> None:
         self._spawn(partial(self._submit, orders, False, True))
 
+    def send_instant_payments(self) -> None:
+        """Send each bank one that its hub accepts, one that it refuses and one that it ignores."""
+        for payer in self.hubs:
+            for text in hub_audit.ACCEPTED, hub_audit.REFUSED, hub_audit.IGNORED:
+                self.send_payments([self.generate_order(payer, self._rng, text)])
+
+    def count_instant_statuses(self) -> Counter[str]:
+        """Count the instant payments by the final status that the payer's hub has."""
+        uetrs = {order.uetr for order in [*self.sent_s] if order.acceptance_time}
+        events = (event for event in [*self.records.events] if event.kind == "pacs.002")
+        statuses = {(e.uetr, e.code) for e in events if e.uetr in uetrs and e.code[:4] != "PDNG"}
+        return Counter(code for _, code in statuses)
+
     def has_sent_every_kind(self) -> bool:
         sent = {(order.debtor.bic, order.text) for order in [*self.sent_s]}
-        return all((bic, kind) in sent for bic in self.hubs for kind in MIX)
+        has_sent = all((bic, kind) in sent for bic in self.hubs for kind in MIX)
+        return has_sent and "ACSC" in self.count_instant_statuses()
 
     def list_unfinished(self, orders: Sequence[Order]) -> list[Order]:
         finished = self.copy_records().list_finished()
@@ -180,6 +201,11 @@ class HubTraffic:
                 self.unconfirmed.remove(orders)
                 self.records.orders += orders
         banks, bank_b = self.network.banks, self.network.bank_b
+        for uetr, statuses in self.copy_records().group_offer_statuses().items():
+            if not statuses and uetr in self.lost_offers:
+                self.lost_offers.remove(uetr)
+                request = hub_messages.render_offer_status_request(self._payments[uetr])
+                self.hubs[bank_b.bic].submit(request)
         bics = {bank.settlement_account: bank.bic for bank in banks}
         path = self.network.bank_a.books_config.with_name("books.sqlite")
         with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=BUSY_S)) as books:
@@ -243,8 +269,10 @@ class HubTraffic:
 
     def receive(self, event: Event) -> None:
         with self._lock:
-            self.records.events.setdefault(event, time.monotonic())
             order = self._payments.get(event.uetr)
+            if order and order.acceptance_time and event.bic == order.creditor.bic:
+                event = self._handle_offer(event, order)
+            self.records.events.setdefault(event, time.monotonic())
             if order is None or event.uetr in self._returned:
                 return
             if event.kind == "camt.056" or (event.kind, order.text) == (PAYMENT, "return"):
@@ -253,18 +281,33 @@ class HubTraffic:
                 order = replace(order, message_type=hub_messages.RETURN, text="")
                 self._spawn(partial(self._submit, [order], False, True))
 
+    def _handle_offer(self, event: Event, order: Order) -> Event:
+        """Answer an offer. Return it, or its status, under a kind that no other message has."""
+        if event.kind == "pacs.002":
+            return event._replace(kind=hub_audit.OFFER_STATUS)
+        if not event.id.startswith("offers/"):
+            return event
+        if order.text != hub_audit.IGNORED:
+            refusal = hub_audit.REFUSAL if order.text == hub_audit.REFUSED else ""
+            answer = hub_messages.render_offer_answer(order, refusal)
+            self._spawn(partial(self.hubs[event.bic].submit, answer))
+        return event._replace(kind=hub_audit.OFFER)
+
     def generate_order(self, payer: str, rng: random.Random, text: str = "Invoice") -> Order:
         (payee,) = self.hubs.keys() - {payer}
         uetr = str(uuid.UUID(int=rng.getrandbits(128), version=4))
         customers = rng.choice(self._customers[payer]), rng.choice(self._customers[payee])
-        self._payments[uetr] = Order(uetr, *customers, rng.randint(1, AMOUNT_MINOR_MAX), text)
-        return self._payments[uetr]
+        order = Order(uetr, *customers, rng.randint(1, AMOUNT_MINOR_MAX), text)
+        if text.startswith(hub_audit.ACCEPTED):
+            order = replace(order, acceptance_time=hub_messages.format_acceptance_time())
+        self._payments[uetr] = order
+        return order
 
     def _generate_customers(self, bic: str) -> list[Customer]:
         names = (f"Pia Ehrlich {number}" for number in range(CUSTOMERS))
         return [hub_messages.generate_customer(name, bic, self._rng) for name in names]
 
-    def _spawn(self, task: Callable[[], None]) -> None:
+    def _spawn(self, task: Callable[[], object]) -> None:
         with self._lock:
             if not self._is_closed.is_set():
                 self._tasks.append(self._pool.submit(task))

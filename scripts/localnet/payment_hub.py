@@ -102,7 +102,7 @@ class PaymentHub:
     orders: list[Order] = field(default_factory=list)
     """The payments and returns that were sent."""
     _messages: dict[str, dict[str, Message]] = field(
-        default_factory=lambda: {"out": {}, "received": {}, "booked": {}}
+        default_factory=lambda: {"out": {}, "received": {}, "booked": {}, "offers": {}}
     )
     """By folder and file name, because the gateway may deliver a file again."""
     _lock: threading.Lock = field(default_factory=threading.Lock)
@@ -128,6 +128,22 @@ class PaymentHub:
         """Send a pacs.008, and wait for its final status."""
         order = self.send(debtor, creditor, amount, **fields)
         return order, self.wait_for_status(order)
+
+    def send_instant(
+        self, debtor: Customer, creditor: Customer, amount: str, age_s: float = 0.0, **fields: Any
+    ) -> Order:
+        """Send an instant payment that the customer ordered `age_s` ago."""
+        time = hub_messages.format_acceptance_time(age_s)
+        return self.send(debtor, creditor, amount, acceptance_time=time, **fields)
+
+    def answer_offer(self, order: Order, refusal: str = "") -> None:
+        """Wait for the offer of an instant payment, and accept it or refuse it with a code."""
+        self.wait_for_message("offers", order.uetr, "pacs.008")
+        self.submit(hub_messages.render_offer_answer(order, refusal))
+
+    def wait_for_offer_status(self, order: Order) -> Status:
+        """Wait for the first status of an incoming instant payment."""
+        return self.wait_for_message("offers", order.uetr, "pacs.002").status
 
     def send_return(self, original: Order, reason: str = "AC04") -> Order:
         """Return an incoming payment with a pacs.004."""
@@ -225,7 +241,7 @@ class PaymentHub:
         return self._wait(find_notification, f"a camt.054 for {order.uetr}")
 
     def find_messages(self, folder: str, uetr: str = "", kind: str = "") -> list[Message]:
-        """Collect the new files of `out`, `received` or `booked`, and return all that match."""
+        """Collect the new files of a folder such as `out`, and return all that match."""
         with self._lock:
             messages = self._messages[folder]
             paths = (self.folder / folder).glob("[!.]*.xml")

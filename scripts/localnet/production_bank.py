@@ -204,7 +204,7 @@ class ProductionBank:
         settings = founding.build_bank_settings(self.name, self.bic, port, keys, ibans)
         settings["banks"] = [name for name in LISTED_BY_BANK if name != self.name]
         settings["lists"] |= {name: str(path) for name, path in lists.items()}
-        return format_toml({**settings, "readers": ["Rui Costa"], **values})
+        return format_toml({**settings, "readers": ["Rui Costa"], "instant": True, **values})
 
     def set_up(self, values: Mapping[str, object], lists: Mapping[str, Path]) -> None:
         """Write `bank.toml` and apply it. Afterwards, the root keys are offline.

@@ -115,3 +115,31 @@ def test_period_reports_slowest_stream_of_payments_under_way():
     events = {STATUS._replace(id=""): 10.5, STATUS: 11, DEBIT: 12, DELIVERY: 14}
     streams = [*list_streams({PAID: 10}, events), [Wait(0, 9), Wait(21, 60)]]
     assert summarize_period(streams, 11, 20) == {"pause_s": 4, "slowest_s": 4}
+
+
+@pytest.mark.parametrize(
+    ("text", "statuses", "findings"),
+    [
+        ("instant", {"paid": "ACWP ACSC", "recalled": "PDNG RJCT"}, set()),
+        ("instant, refused", {"paid": "ACSC"}, {"paid without acceptance"}),
+        ("instant", {}, {"paid without acceptance"}),
+        ("instant", {"paid": "ACWP"}, {"offer has no final status"}),
+        ("instant", {"paid": "ACSC", "recalled": "PDNG"}, {"offer has no final status"}),
+        ("instant", {"paid": "ACSC RJCT"}, {"offer's status contradicts the ledger"}),
+        (
+            "instant",
+            {"paid": "ACSC", "recalled": "ACWP"},
+            {"offer's status contradicts the ledger"},
+        ),
+    ],
+)
+def test_audit_compares_the_payees_statuses_with_the_ledger(text, statuses, findings):
+    events = set(EVENTS)
+    for uetr, codes in statuses.items():
+        events.add(Event("B", "offers/1", "offer", uetr))
+        events |= {Event("B", "offers/2", "offer status", uetr, code) for code in codes.split()}
+    paid = replace(PAID, text=text, acceptance_time="2026-12-31T12:00:00Z")
+    orders = [paid, replace(paid, uetr="recalled")]
+    records = HubRecords(orders, {"recalled": False}, dict.fromkeys(events, 0.0))
+    problems = audit(records, [TRANSFER], {"A": [70], "B": [130]}, 100)
+    assert {problem.partition(":")[0] for problem in problems} == findings

@@ -1,0 +1,96 @@
+"""Both hubs get the ledger's outcome of an instant payment, with every control on."""
+
+from itertools import permutations
+
+from localnet.network import BUSY_S, wait_until
+from localnet.production_bank import LISTED_PERSON
+from tests.production.cases import decide, find_open_hit, read_blocked_minor, wait_until_blocked
+
+
+def send(payer, payee, amount="5.00", debtor=None, creditor=None, **fields):
+    parties = debtor or payer.hub.new_customer(), creditor or payee.hub.new_customer()
+    return payer.hub.send_instant(*parties, amount, **fields)
+
+
+def pay(payer, payee, amount="5.00", refusal="", **fields):
+    payee.hub.answer_offer(order := send(payer, payee, amount, **fields), refusal)
+    payer.hub.wait_for_status(order)
+    return order
+
+
+def read_codes(payer, payee, order):
+    statuses = payer.hub.wait_for_status(order), payee.hub.wait_for_offer_status(order)
+    return " ".join(status.reason or status.code for status in statuses)
+
+
+def verify_proof(bank, order, file, *options):
+    bank.wait_for_books()
+    bank.run("iso", "prove", order.uetr, *options, f"--out={file}", f"--config={bank.iso_config}")
+    return bank.run("receipt", "verify", str(file), "--genesis=genesis.json").lower()
+
+
+def test_offer_settles_only_if_it_is_accepted_and_funded(production, tmp_path):
+    balances = [bank.fetch_balance_minor() for bank in production.banks]
+    orders = {}
+    for payer, payee in permutations(production.banks):
+        recalled = send(payer, payee)
+        payee.hub.wait_for_message("offers", recalled.uetr, "pacs.008")
+        assert payer.hub.recall(recalled) == "CNCL"
+        payee.hub.answer_offer(recalled)
+        orders[payer.name] = {
+            "DS02 AB03": recalled,
+            "AB05 AB05": send(payer, payee),
+            "AC04 AC04": pay(payer, payee, refusal="AC04"),
+            "AM04 AB03": pay(payer, payee, "9999.00", currency="USD"),
+            "ACSC ACSC": pay(payer, payee, "7.00" if payer is production.bank_a else "3.00"),
+        }
+    for payer, payee in permutations(production.banks):
+        by_codes = orders[payer.name]
+        assert [read_codes(payer, payee, order) for order in by_codes.values()] == list(by_codes)
+        payee.hub.wait_for_incoming(settled := by_codes.pop("ACSC ACSC"))
+        assert not any(payee.hub.find_messages("received", o.uetr) for o in by_codes.values())
+        for bank in payer, payee:
+            assert "settled" in verify_proof(bank, settled, tmp_path / "proof")
+        refused = by_codes["AC04 AC04"]
+        assert "rejected" in verify_proof(payer, refused, tmp_path / "proof", "--rejection")
+    expected = [balances[0] - 4_00, balances[1] + 4_00]
+    assert [bank.fetch_balance_minor() for bank in production.banks] == expected
+
+
+def test_payment_that_fails_its_own_banks_checks_is_never_offered(production):
+    payee, payer = production.banks
+    frozen = payer.hub.new_customer("Fritz Oberlin")
+    options = "--reason=Court order", f"--bank={payer.name}", f"--config={payer.fraud_config}"
+    payer.run("fraud", "screening", "freeze", frozen.iban, *options)
+    cases = [
+        ("AB06", send(payer, payee, age_s=60)),
+        ("DT01", send(payer, payee, age_s=-600)),
+        ("AM14", send(payer, payee, "10000.01")),
+        ("AM14", send(payer, payee, "1000.01", payer.get_limited_customer("hold"))),
+        ("MS03", send(payer, payee, debtor=frozen)),
+    ]
+    for code, order in cases:
+        assert payer.hub.wait_for_status(order) == ("RJCT", code)
+        assert payee.hub.find_messages("offers", order.uetr) == []
+
+
+def test_sanctions_hit_blocks_the_amount_in_both_directions(production):
+    bank, other = production.banks
+    blocked_minor = read_blocked_minor(bank)
+    outgoing = pay(bank, other, "41.00", creditor=other.hub.new_customer(LISTED_PERSON))
+    incoming = pay(other, bank, "42.00", debtor=other.hub.new_customer(bank.listed_name))
+    assert read_codes(bank, other, outgoing) == "MS03 AB03"
+    assert read_codes(other, bank, incoming) == "ACSC ACWP"
+    wait_until_blocked(bank, blocked_minor + 83_00)
+    assert bank.hub.find_messages("received", incoming.uetr) == []
+    decide(bank, "olga", "confirm", find_open_hit(bank, LISTED_PERSON))
+    hit = find_open_hit(bank, bank.listed_name)
+    for officer in "olga", "omar":
+        decide(bank, officer, "clear", hit)
+    bank.hub.wait_for_incoming(incoming)
+
+    def list_codes():
+        return [m.status.code for m in bank.hub.find_messages("offers", incoming.uetr, "pacs.002")]
+
+    wait_until(lambda: list_codes() == ["ACWP", "ACSC"], "the payee's hub has no ACSC", BUSY_S)
+    wait_until_blocked(bank, blocked_minor + 41_00)
