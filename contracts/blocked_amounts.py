@@ -19,7 +19,6 @@ from tallystick.contracts.aml.restriction_changes import plan_payment_block
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.roles import is_bank_own_account
 from tallystick.contracts.state import WorkingSet
-from tallystick.network.proofs.control_records import Restriction
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.bounds import APPROVAL_SEEDS_MAX
@@ -173,17 +172,6 @@ def use_attester_block(working_set: WorkingSet, block: Restrict) -> RejectReason
         return RejectReason.INSUFFICIENT_FUNDS
     _write_bucket(working_set, key, tuple(entry for entry in entries if entry is not permission))
     return None
-
-
-def renew_attester_block(working_set: WorkingSet, lift: Restrict, block: Restriction) -> None:
-    """From level 9, let the attester block again what it lifts for a return, which may fail.
-
-    Such a lift has its reference as `payload_root`. What was seized or lifted by others stays free.
-    """
-    if working_set.level.keeps_blockable and lift.payload_root == lift.reference:
-        allow_attester_block(
-            working_set, lift.holder, block.asset, block.amount_minor, lift.reference
-        )
 
 
 def _read_bucket(

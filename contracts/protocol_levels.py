@@ -129,7 +129,7 @@ class Level(Struct, array_like=True, frozen=True):
     restricts_after_recovery: bool = False
     """Whether a suspended bank with recovered root keys can restrict and rekey its accounts."""
     keeps_blockable: bool = False
-    """Whether the attester can still block a credit after a new seed, or a lift for its return."""
+    """Whether the attester can still block a credit after the account's seed is replaced."""
     denies_late_hits: bool = False
     """Whether a late hit of the network's service denies a held payment and blocks its amount."""
 

@@ -22,11 +22,7 @@ from tallystick.contracts.aml.restriction_changes import (
 from tallystick.contracts.attestations import has_two_approvals
 from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.contracts.bank_status import find_inactive_reason, is_suspended
-from tallystick.contracts.blocked_amounts import (
-    charge_for_restrictions,
-    renew_attester_block,
-    use_attester_block,
-)
+from tallystick.contracts.blocked_amounts import charge_for_restrictions, use_attester_block
 from tallystick.contracts.key_history import get_confirmed_authority_keys
 from tallystick.contracts.key_origins import has_established_keys, is_counted_as_root
 from tallystick.contracts.outcomes import Decision, rejected_decision
@@ -111,8 +107,6 @@ def apply_restriction(working_set: WorkingSet, transaction: Restrict, sender: Ac
         return rejected_decision(error)
     for change in changes:
         state.replace_restriction(*change)
-        if is_attester and is_pooled and change.before and transaction.lift:
-            renew_attester_block(working_set, transaction, change.before)
     working_set.controls.invalidate()
     return outcomes.SETTLED
 

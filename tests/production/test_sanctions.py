@@ -74,13 +74,13 @@ def test_incoming_payment_is_returned_without_a_reason(production):
     decide(payee, "omar", "return", hit)
     returned = payer.hub.wait_for_message("received", order.uetr, "pacs.004")
     assert (returned.find("RtrRsnInf/Rsn/Cd"), returned.amount_minor) == ("MS03", 33_00)
-    assert (payer.fetch_balance_minor(), read_blocked_minor(payee)) == (balance, blocked_minor)
 
     def is_returned() -> bool:
         payments = payee.staff["olga"].fetch(f"/v1/cases/{hit.case}")["stopped_payments"]
         return [item["state"] for item in payments if hit.id in item["hits"]] == ["returned"]
 
     wait_until(is_returned, "the case does not show the return", BUSY_S)
+    assert (payer.fetch_balance_minor(), read_blocked_minor(payee)) == (balance, blocked_minor)
     assert payee.hub.find_messages("received", order.uetr) == []
     assert_no_reason(production, order)
 

@@ -14,9 +14,12 @@ from tallystick.network.wire.transactions import Restrict
 from tallystick.services.books.compliance.cases.payment_enforcement import (
     UNFUNDED,
     Enforcement,
+    has_unique_uetr,
     read_enforcement,
+    was_released_manually,
 )
 from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
+from tallystick.services.books.compliance.restores.reopening import read_restored_ms
 from tallystick.services.books.compliance.screening.lists import read_current_digest
 from tallystick.services.books.compliance.screening.requests import (
     delete_requests,
@@ -32,6 +35,7 @@ from tallystick.services.books.compliance.screening.stopped_payments import (
 from tallystick.services.books.compliance.screening.tables import REQUESTS, STOPPED
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
+from tallystick.services.books.queries.active_limits import get_protocol_level
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.fraud.screening.screener import Screener
 
@@ -40,6 +44,8 @@ RECHECK_MS: Final = 1_000
 """Shortest delay before a payment that waits for the ledger is checked again."""
 RECHECK_MS_MAX: Final = 30_000
 """Longest such delay. It also applies after the ledger has rejected a step."""
+BLOCKED_RETURN_LEVEL: Final = 9
+"""From this protocol level, an amount stays blocked until its return has settled."""
 
 
 class _Step(NamedTuple):
@@ -75,7 +81,9 @@ class AmountBlocking:
         if not plans:
             return False
         drafts = {
-            enforcement.payment: self._build_restriction(enforcement.payment, step.blocks)
+            enforcement.payment: self._build_restriction(
+                enforcement.payment._replace(is_manual=step.is_manual), step.blocks
+            )
             for enforcement, step in plans
             if step.blocks is not None
         }
@@ -126,8 +134,8 @@ class AmountBlocking:
                 is_manual=step.is_manual or payment.is_manual,
                 due_ms=now_ms + delay_ms if draft or step.rechecks else None,
                 refusal=payment.refusal if step.refusal is None else step.refusal,
-                sent_until_ms=(draft.valid_until_ms if draft.add else 0)
-                if draft
+                sent_until_ms=draft.valid_until_ms
+                if draft and draft.add
                 else payment.sent_until_ms,
             )
             if is_updated and draft:
@@ -174,7 +182,7 @@ def _plan_outgoing(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
 
 def _plan_block(enforcement: Enforcement) -> _Step:
     payment = enforcement.payment
-    if payment.is_waived or (enforcement.placed_minor and not enforcement.has_lost_block):
+    if payment.is_waived or enforcement.placed_minor:
         return _Step()
     if payment.refusal == RejectReason.NOT_PERMITTED.code:  # which never changes
         return _Step()
@@ -187,47 +195,52 @@ def _plan_block(enforcement: Enforcement) -> _Step:
 
 
 def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
-    state = enforcement.payment.state
+    payment, state = enforcement.payment, enforcement.payment.state
     if state in ("released", "returned"):
         return _Step(state)  # an undelivered message is screened again after each decision
-    # While the first block lasts, a return can only be that of another payment with this UETR.
-    is_untouched = state == "held" and enforcement.blocked_minor and not enforcement.was_lifted
-    outcome = None if is_untouched else enforcement.outcome
-    if outcome in ("settled", "pending") or state in ("return_due", "return_sent"):
+    # A return that a restore has lost must not be confused with that of another payment.
+    has_return = enforcement.outcome in ("settled", "pending") and (
+        not enforcement.blocked_minor or has_unique_uetr(snapshot, payment)
+    )
+    if has_return or state != "held":
         return _plan_return(snapshot, enforcement)
-    if state == "returning":
-        if enforcement.find_return_error():
-            return _Step("held", rechecks=True)
-        return _plan_lift(snapshot, enforcement, _Step("return_due", rechecks=True, refusal=""))
+    if enforcement.lacks_block:
+        return _plan_block(enforcement)
     if not enforcement.is_cleared:
-        if enforcement.lacks_block or enforcement.has_lost_block:
-            return _plan_block(enforcement)
-        # A return that a restore has voided may still reach the ledger.
-        return _Step(refusal="", rechecks=enforcement.was_lifted and enforcement.blocked_minor > 0)
-    if enforcement.seized_minor:
-        return _Step()
-    if enforcement.has_message and not _is_screened(snapshot.connection, enforcement.payment):
+        # A return that a restore has voided can reach the ledger until its deadline.
+        since_ms = snapshot.as_of.time_ms - snapshot.genesis.parameters.max_validity_ms
+        is_restored = read_restored_ms(snapshot.connection) > max(since_ms, payment.stopped_ms)
+        return _Step(refusal="", rechecks=is_restored)
+    return _Step() if enforcement.seized_minor else _plan_release(snapshot, enforcement)
+
+
+def _plan_release(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
+    payment = enforcement.payment
+    if enforcement.has_message and not _is_screened(snapshot.connection, payment):
         return _Step(rechecks=True)
-    is_unapplied = derive_hit_id(NO_MESSAGE, enforcement.payment.digest) in enforcement.hits
+    is_unapplied = derive_hit_id(NO_MESSAGE, payment.digest) in enforcement.hits
     is_manual = is_unapplied and not enforcement.has_message
-    return _plan_lift(snapshot, enforcement, _Step("released", refusal="", is_manual=is_manual))
+    if is_manual and (step := _plan_block(enforcement)).blocks and not payment.refusal:
+        return step  # only its lift can record the release on the ledger
+    is_manual = is_manual or bool(payment.is_manual) or was_released_manually(snapshot, payment)
+    step = _plan_lift(snapshot, enforcement, _Step("released", refusal=""))
+    return step._replace(is_manual=is_manual)
 
 
 def _plan_return(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
-    """Block the amount again after a rejected return, until another attempt reaches the ledger."""
-    payment, outcome = enforcement.payment, enforcement.outcome
-    if outcome in ("settled", "pending"):
-        step = (
-            _Step("returned", refusal="")
-            if outcome == "settled"
-            else _Step("return_sent", rechecks=True)
-        )
-        if outcome == "pending" and payment.state != "return_sent":
-            return step
-        return _plan_lift(snapshot, enforcement, step) if enforcement.was_lifted else step
-    if (outcome == "failed" or payment.refusal) and enforcement.has_lost_block:
-        return _plan_block(enforcement)._replace(rechecks=True)
-    return _Step(rechecks=True)
+    """Pay a return from other funds, because it can fail and the attester blocks only once."""
+    state, due = enforcement.payment.state, _Step("return_due", rechecks=True, refusal="")
+    if enforcement.outcome == "settled":
+        return _plan_lift(snapshot, enforcement, _Step("returned", refusal=""))
+    if enforcement.outcome == "pending":
+        return _Step("return_sent", rechecks=True)
+    if state != "returning":
+        return _Step(rechecks=True)
+    if enforcement.find_return_error():
+        return _Step("held", rechecks=True)
+    if not enforcement.blocked_minor or get_protocol_level(snapshot) < BLOCKED_RETURN_LEVEL:
+        return _plan_lift(snapshot, enforcement, due)
+    return due if enforcement.free_minor >= enforcement.blocked_minor else _Step(rechecks=True)
 
 
 def _plan_lift(snapshot: ReadSnapshot, enforcement: Enforcement, next_step: _Step) -> _Step:
@@ -235,8 +248,7 @@ def _plan_lift(snapshot: ReadSnapshot, enforcement: Enforcement, next_step: _Ste
     if enforcement.blocked_minor:
         return _Step(blocks=False)
     may_arrive = snapshot.as_of.time_ms <= enforcement.payment.sent_until_ms
-    may_be_blocked = not enforcement.placed_minor or enforcement.has_lost_block
-    return _Step(rechecks=True) if may_arrive and may_be_blocked else next_step
+    return _Step(rechecks=True) if may_arrive and not enforcement.placed_minor else next_step
 
 
 def _is_screened(connection: Connection, payment: StoppedPayment) -> bool:

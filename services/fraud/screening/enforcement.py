@@ -27,6 +27,7 @@ from tallystick.network.wire.transactions import Attest, Restrict, Subject
 from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
 from tallystick.services.books.compliance.cases import freezes
 from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
+from tallystick.services.books.compliance.cases.payment_enforcement import MANUAL_RELEASE
 from tallystick.services.books.compliance.cases.pending_payments import (
     BankPayment,
     find_pending_hits,
@@ -394,8 +395,9 @@ class HitEnforcement:
         if blocks:
             amount = payment.asset, payment.amount_minor
             return Restrict(*self._build_envelope(), *target, flag, 0, *amount)
-        root = ZERO if payment.state == "held" else payment.digest  # a return can fail
-        return Restrict(*self._build_envelope(root), *target, 0, flag)
+        lift = Restrict(*self._build_envelope(), *target, 0, flag)
+        prefix = MANUAL_RELEASE if payment.is_manual else b""
+        return replace(lift, id=PaymentId(prefix + lift.id[len(prefix) :]))
 
     def _build_envelope(
         self, payload_root: bytes = ZERO

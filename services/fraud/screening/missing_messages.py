@@ -1,6 +1,6 @@
-"""Holds the credits for which the gateway has stored no message, even while it is down.
+"""Holds the credits for which the gateway has no matching message, even while it is down.
 
-A running gateway does the same sooner, and also compares each message's content with its credit.
+A running gateway does the same sooner.
 """
 
 from collections.abc import Callable
@@ -9,9 +9,12 @@ from typing import Final
 
 from sqlalchemy import column, select, table
 
-from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.cases.credit_legs import build_credits, read_credit_page
+from tallystick.services.books.compliance.cases.credit_legs import (
+    build_credits,
+    match_messages,
+    read_credit_page,
+)
 from tallystick.services.books.compliance.cases.unlisted_hits import (
     NO_MESSAGE,
     NO_MESSAGE_REASON,
@@ -22,7 +25,6 @@ from tallystick.services.books.compliance.screening.tables import SETTINGS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.screening.screener import Screener
 
-_MESSAGES: Final = table("passed_messages", column("key"), column("root"))
 _SEARCH: Final = table("passed_position", *map(column, ("position", "exempt_banks", "grace_ms")))
 _SEARCH_QUERY: Final = (
     select(SETTINGS.c.bank, _SEARCH)
@@ -60,15 +62,12 @@ class MissingMessages:
         if now_ms - self._seen_ms < search.grace_ms:
             return [], after, False
         legs, last, has_more = read_credit_page(snapshot, search.bank, after)
-        keys = {
-            leg: b"\1" + leg.payer_bank.to_bytes(4) + leg.id  # the key of a received message
+        legs = [
+            leg
             for leg in legs
             if leg.position <= self._seen_position
-            and parse_uetr_id(leg.id)
             and str(leg.payer_bank) not in search.exempt_banks.split()
-        }
-        query = select(_MESSAGES).where(_MESSAGES.c.key.in_(list(keys.values())))
-        stored = set(map(tuple, connection.execute(query))) if keys else set()
-        legs = [leg for leg in keys if leg.is_repeated or (keys[leg], leg.commitment) not in stored]
+        ]
+        legs = [leg for leg, message in match_messages(snapshot, self._vault, legs) if not message]
         overdue = build_credits(snapshot, search.bank, legs, now_ms) if legs else []
         return overdue, min(last, self._seen_position), has_more

@@ -92,7 +92,7 @@ class OrderedReturns:
             await changes.wait(interval_s=INTERVAL_S)
 
     async def send_due_returns(self) -> None:
-        """Store the pacs.004 of each payment whose block has been lifted for its return.
+        """Store the pacs.004 of each payment whose return is due.
 
         After a crash between the two writes, the intake recognizes the return by its UETR.
         """

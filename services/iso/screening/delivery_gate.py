@@ -12,7 +12,10 @@ from sqlalchemy import ColumnElement, Connection, exists, select, update
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.cases.payment_enforcement import read_enforcement
+from tallystick.services.books.compliance.cases.payment_enforcement import (
+    read_enforcement,
+    was_released_manually,
+)
 from tallystick.services.books.compliance.cases.unlisted_hits import Credit, hold_credit
 from tallystick.services.books.compliance.restores.witness import RestoreWitness
 from tallystick.services.books.compliance.screening.hits import holds_back_hits
@@ -80,7 +83,7 @@ class ScreenedMessages:
     superseded: list[InboundMessage] = field(default_factory=list)
     """The withheld ones that came after officers had released their payments to credit by hand."""
     blocked: list[Credit] = field(default_factory=list)
-    """The credits that the ledger shows as blocked or seized, for a hit that has been lost."""
+    """The credits that the ledger shows as blocked, seized or credited by hand for a lost hit."""
     missing_requests: list[ScreeningRequest] = field(default_factory=list)
 
 
@@ -177,8 +180,8 @@ class DeliveryGate:
         return screened
 
     def _compare_with_ledger(self, snapshot: ReadSnapshot, screened: ScreenedMessages) -> None:
-        """Withhold the messages whose money was returned or is blocked, which a restored store
-        may not know.
+        """Withhold the messages whose money is returned, blocked or credited by hand, which a
+        restored store may not know.
         """
         messages = {item.request_key: item for item in screened.clear + screened.exempt}
         commitments = [message.row.root for message in messages.values()]
@@ -191,7 +194,11 @@ class DeliveryGate:
                 digest, self._bank, payee, credit.payer, id_, *terms, "returning"
             )
             ledger = read_enforcement(snapshot, payment)
-            is_blocked = (ledger.blocked_minor or ledger.seized_minor) and not ledger.hits
+            is_blocked = not ledger.hits and (
+                ledger.blocked_minor
+                or ledger.seized_minor
+                or was_released_manually(snapshot, payment)
+            )
             gaps = list_blocking_gaps(snapshot, payee, decode_position(credit.position).height)
             if ledger.outcome == "settled":
                 screened.returned.append(message)
@@ -209,7 +216,7 @@ class DeliveryGate:
         superseded one is final.
         """
         for credit in screened.blocked:
-            reason = "The ledger shows this amount as blocked or seized, but its hit is missing."
+            reason = "The ledger shows that this amount was blocked, but its hit is missing."
             hold_credit(connection, self._vault, credit, "Decision lost in a restore", reason)
         messages = screened.withheld
         states = interbank_store.lock_states(connection, [message.row.key for message in messages])

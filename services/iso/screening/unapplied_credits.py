@@ -9,25 +9,22 @@ from functools import lru_cache
 
 from sqlalchemy import ColumnElement, Table, exists, or_, select
 
-from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.compliance.alerts.store import AlertSource
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.compliance.cases.credit_legs import (
     CreditLeg,
     build_credits,
+    match_messages,
     read_credit_legs,
 )
 from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, Credit
 from tallystick.services.books.compliance.screening.tables import STOPPED
 from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.messages.instant_terms import is_instant_document
-from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side
-from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION, PASSED
+from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION
 from tallystick.services.iso.store.offer_store import fetch_offers, find_breaches
-from tallystick.services.iso.store.stored_messages import decrypt_intact
 from tallystick.services.personal_data.vault import Vault
 
 
@@ -42,43 +39,16 @@ def select_without_message(
     """Return the legs that need a message, and differ from the stored one or have none. An
     offer does not count for a payment that was late or refused.
     """
-    connection = snapshot.connection
-    roots = {leg.commitment for leg in legs if leg.commitment and not parse_uetr_id(leg.id)}
-    query = select(PASSED.c.root).where(PASSED.c.until_ms.is_not(None), PASSED.c.root.in_(roots))
-    roots = set(connection.scalars(query)) if roots else roots
-    legs = [leg for leg in legs if parse_uetr_id(leg.id) or leg.commitment in roots]
-    rows = list(
-        interbank_store.fetch_rows(connection, [derive_received_key(leg) for leg in legs]).values()
-    )
-    messages = decrypt_intact(lambda part: interbank_store.decrypt_messages(vault, part), rows)
-    announced = {
-        (row.key, row.root, message.payer, message.payee, message.asset, message.amount_minor)
-        for row, message in messages
-        if isinstance(message, AnnouncedPayment)
-    }
+    matches = match_messages(snapshot, vault, legs)
     keys = [
-        row.key for row, item in messages if item and is_instant_document(item.name, item.document)
+        derive_received_key(leg) for leg, item in matches if item and is_instant_document(*item)
     ]
-    offers = fetch_offers(connection, keys)
+    offers = fetch_offers(snapshot.connection, keys)
     offered = {
         leg.position: offers[key] for leg in legs if (key := derive_received_key(leg)) in offers
     }
     breaches = find_breaches(snapshot, offered)
-    return [
-        leg
-        for leg in legs
-        if leg.is_repeated
-        or leg.position in breaches
-        or (
-            derive_received_key(leg),
-            leg.commitment,
-            leg.payer,
-            leg.payee,
-            leg.asset,
-            leg.amount_minor,
-        )
-        not in announced
-    ]
+    return [leg for leg, message in matches if message is None or leg.position in breaches]
 
 
 def find_unapplied(

@@ -148,26 +148,6 @@ def test_attester_can_block_only_recent_credits(monkeypatch):
     )
 
 
-@pytest.mark.parametrize(("level", "label"), [(8, "NOT_PERMITTED"), (9, "SETTLED")])
-def test_attester_blocks_again_only_what_it_has_lifted_for_a_return(level, label):
-    s = GuardedScenario(level)
-    s.expect(s.set_limits(s.alder, SCREENING, holder=s.alice))
-    s.expect(credit := s.transfer(s.bob, s.alice, 5))
-    digest = s.digest(credit)
-    lift = {"lift": guarded_payments.BLOCK, "reference": digest, "payload_root": digest}
-    s.expect(
-        s.block(s.attester, s.alice, credit, 4),
-        s.restrict(s.attester, s.alice, **lift),
-        (s.block(s.attester, s.alice, credit, 5), "NOT_PERMITTED"),
-        (s.block(s.attester, s.alice, credit, 4), label),
-    )
-    if level == 9:
-        s.expect(
-            s.restrict(s.reviewer, s.alice, **lift),
-            (s.block(s.attester, s.alice, credit, 4), "NOT_PERMITTED"),
-        )
-
-
 def test_bank_cannot_cycle_through_settlement_accounts_to_free_one(monkeypatch):
     monkeypatch.setattr(former_accounts, "FORMER_SETTLEMENT_ACCOUNTS_MAX", 3)
     s = GuardedScenario(8)

@@ -102,7 +102,8 @@ def list_case_blocked_amounts(
     """
     hit_ids = {hit.id for hit in case.hits}
     states = {payment.reference: payment.state for payment in case.stopped_payments}
-    lifted_steps = ("held", "release"), ("returning", "seize")
+    returns = "returning", "return_due", "return_sent"
+    lifted_steps = ("held", "release"), *((state, "seize") for state in returns)
     return [
         amount
         for account in case.hit_accounts

@@ -6,21 +6,32 @@ from functools import lru_cache
 from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
-from sqlalchemy import ColumnElement, Select, Table, exists, select, tuple_
+from msgspec import msgpack
+from sqlalchemy import ColumnElement, Select, Table, column, exists, select, table, tuple_
 
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.compliance.cases.unlisted_hits import Credit
 from tallystick.services.books.compliance.screening.hits import BlockedPayment
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.store.encryption import decode_person_ids
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.index.projection.decoded_transactions import ISSUE, SEIZE
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.books.queries.gaps import stop_before_gap
+from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.vault import CorruptRecord, Vault
 
 PAGE_MAX: Final = 2_000
 """Maximum number of payments read by one query."""
+_MESSAGES: Final = table(
+    "passed_messages", *map(column, ("key", "root", "people", "sealed", "until_ms"))
+)
+"""The gateway's interbank messages, as `iso.store.interbank_store` writes them."""
+_Document = tuple[str, bytes]
+"""A message's name and XML."""
 
 
 class CreditLeg(NamedTuple):
@@ -59,6 +70,44 @@ def read_credit_page(
         last = legs[-1].position
         legs += read_credit_legs(snapshot, bank, position == last)
     return legs, last, has_more
+
+
+def match_messages(
+    snapshot: ReadSnapshot, vault: Vault, legs: Sequence[CreditLeg]
+) -> list[tuple[CreditLeg, _Document | None]]:
+    """Pair each leg that needs a message with the stored one, or with None if none fits it."""
+    connection, messages = snapshot.connection, _MESSAGES.c
+    roots = {leg.commitment for leg in legs if leg.commitment and not parse_uetr_id(leg.id)}
+    query = select(messages.root).where(messages.until_ms.is_not(None), messages.root.in_(roots))
+    roots = set(connection.scalars(query)) if roots else roots
+    legs = [leg for leg in legs if parse_uetr_id(leg.id) or leg.commitment in roots]
+    keys = [b"\1" + leg.payer_bank.to_bytes(4) + leg.id for leg in legs]
+    announced: dict[tuple[object, ...], _Document] = {}
+    for batch in batched(keys):
+        rows = connection.execute(select(_MESSAGES).where(messages.key.in_(batch))).all()
+        announced |= _decrypt_messages(vault, [row for row in rows if any(row.root)])
+    matches = []
+    for leg, key in zip(legs, keys, strict=True):
+        terms = key, leg.commitment, leg.payer, leg.payee, leg.asset, leg.amount_minor
+        matches.append((leg, None if leg.is_repeated else announced.get(terms)))
+    return matches
+
+
+def _decrypt_messages(vault: Vault, rows: Sequence[Any]) -> dict[tuple[object, ...], _Document]:
+    """Return the readable messages by key, hash, payer, payee, asset and amount."""
+    try:
+        plaintexts = vault.decrypt_many(
+            (decode_person_ids(row.people), row.sealed, "passed message") for row in rows
+        )
+    except CorruptRecord:
+        parts = [_decrypt_messages(vault, [row]) for row in rows if len(rows) > 1]
+        return {terms: document for part in parts for terms, document in part.items()}
+    documents: dict[tuple[object, ...], _Document] = {}
+    for row, plaintext in zip(rows, plaintexts, strict=True):
+        if plaintext:  # it starts with an `AnnouncedPayment`
+            _, *terms, _, _, name, document = msgpack.decode(msgpack.decode(plaintext)[0])[:9]
+            documents[row.key, row.root, *terms] = name, document
+    return documents
 
 
 def build_credits(

@@ -12,10 +12,10 @@ from typing import Any, Final, Literal
 from sqlalchemy import ColumnElement, Row, func, select
 
 from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
-from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Seize
+from tallystick.network.wire.transactions import Restrict, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
 from tallystick.services.books.compliance.screening.hits import HitState
@@ -26,15 +26,19 @@ from tallystick.services.books.compliance.screening.stopped_payments import (
     load_payment_hit_states,
 )
 from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.markers import marker_condition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.books.index.block_store.block_ranges import load_stored_range
 from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 
 Outcome = Literal["unordered", "pending", "settled", "failed"]
 UNFUNDED: Final = RejectReason.INSUFFICIENT_FUNDS.code
+MANUAL_RELEASE: Final = b"by-hand:"
+"""Starts the id of the lift that releases a credit without its message."""
 _BY_HAND: Final = (
     "A reviewer can block it with `tallystick controls block` and its reference, except on a root "
     "account."
@@ -63,13 +67,6 @@ class Enforcement:
     """The account's balance less all blocked amounts. It is negative if they exceed it."""
     is_returnable: bool = False
     """Whether the gateway can write a pacs.004 that identifies this payment."""
-    was_lifted: bool = False
-    """Whether its block has ended before, even if it is blocked again."""
-
-    @property
-    def has_lost_block(self) -> bool:
-        """Whether the amount is free again in the bank's own account, as it is for a return."""
-        return self.is_pooled and self.was_lifted and not (self.blocked_minor or self.seized_minor)
 
     @property
     def is_cleared(self) -> bool:
@@ -138,11 +135,13 @@ class Enforcement:
     def _describe_incoming_step(self) -> str:
         if self.payment.state != "held":
             if self.outcome == "failed":
-                block = "blocked again" if self.blocked_minor else "no longer blocked"
+                block = "still" if self.blocked_minor else "no longer"
                 return (
-                    f"The ledger or the gateway rejected the return, and the amount is {block}. "
-                    "The return's pacs.002 has the reason."
+                    f"The ledger or the gateway rejected the return, and the amount is {block} "
+                    "blocked. The return's pacs.002 has the reason."
                 )
+            if self.payment.state == "returning" and self.free_minor < self.blocked_minor:
+                return "The return needs free funds. Fund the account, or lift the block."
             return "The return has not settled yet."
         if self.is_cleared:
             if self.seized_minor:
@@ -174,17 +173,11 @@ def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforce
     else:
         outcome, position = _read_outcome(snapshot, payment)
     is_overtaken = outcome == "unordered" and _has_lost_id_to_marker(snapshot, payment)
-    placed_minor, blocked_minor, seized_minor, was_lifted = _read_blocks(
-        snapshot, payment, position
-    )
+    placed_minor, blocked_minor, seized_minor = _read_blocks(snapshot, payment, position)
     hits = load_payment_hit_states(connection, payment)
     is_returnable = has_message = connection.scalar(request_query) is not None
     if derive_hit_id(NO_MESSAGE, payment.digest) in hits:
-        rows = _load_outcomes(
-            snapshot, snapshot.tables.payments.c.id_end == id_suffix(payment.payment)
-        )
-        statuses = [row.status for row in rows if row.payee_bank == payment.bank]
-        is_returnable = statuses.count(Status.SETTLED) == 1
+        is_returnable = has_unique_uetr(snapshot, payment)
     return Enforcement(
         payment=payment,
         hits=hits,
@@ -193,11 +186,29 @@ def read_enforcement(snapshot: ReadSnapshot, payment: StoppedPayment) -> Enforce
         is_pooled=payment.account in pooled_accounts,
         has_message=has_message,
         is_returnable=is_returnable,
-        was_lifted=was_lifted,
         placed_minor=placed_minor,
         blocked_minor=blocked_minor,
         seized_minor=seized_minor,
         free_minor=_read_free_minor(snapshot, payment),
+    )
+
+
+def has_unique_uetr(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:
+    """Return whether the bank has received no other payment with this one's UETR."""
+    rows = _load_outcomes(snapshot, snapshot.tables.payments.c.id_end == id_suffix(payment.payment))
+    return [row.status for row in rows if row.payee_bank == payment.bank].count(Status.SETTLED) == 1
+
+
+def was_released_manually(snapshot: ReadSnapshot, payment: StoppedPayment) -> bool:
+    """Return whether the ledger records a credit's release for crediting by hand."""
+    lifts = select(snapshot.tables.controls.restrictions.c.position).filter_by(
+        subject=payment.account, reference=payment.digest, flags=0, kind=NUMBER_BY_KIND[Restrict]
+    )
+    return any(
+        OUTCOME.decode_trusted(block.outcomes[lift.index]).id.startswith(MANUAL_RELEASE)
+        for lift in map(decode_position, snapshot.connection.scalars(lifts).all())
+        for block in load_stored_range(snapshot.connection, lift.height).run.blocks
+        if block.header.height == lift.height
     )
 
 
@@ -280,13 +291,13 @@ def _load_outcomes(
 
 def _read_blocks(
     snapshot: ReadSnapshot, payment: StoppedPayment, end_position: int
-) -> tuple[int, int, int, bool]:
-    """Return a block's largest, current and seized amount, and whether it has ever ended."""
+) -> tuple[int, int, int]:
+    """Return the largest, the current and the seized amount of a payment's block."""
     table = snapshot.tables.controls.restrictions
     query = select(table).filter_by(bank=payment.bank, subject=payment.account, by_authority=False)
     overflow = query.filter_by(reference=OVERFLOW_REFERENCE, position=end_position)
     if not payment.is_incoming and snapshot.connection.execute(overflow).first():
-        return payment.amount_minor, payment.amount_minor, 0, False
+        return payment.amount_minor, payment.amount_minor, 0
     query = query.filter_by(reference=payment.digest).where(table.c.asset.in_((payment.asset, "")))
     versions = snapshot.connection.execute(query.order_by(table.c.position, table.c.step)).all()
     seized_minor = sum(
@@ -298,7 +309,6 @@ def _read_blocks(
         max((row.amount_minor for row in versions), default=0),
         sum(row.amount_minor for row in versions if row.ended is None),
         seized_minor,
-        any(before.amount_minor and not after.amount_minor for before, after in pairwise(versions)),
     )
 
 

@@ -117,8 +117,8 @@ def _describe_status(enforcement: Enforcement) -> str:
     state = enforcement.payment.state
     is_unapplied = derive_hit_id(NO_MESSAGE, enforcement.payment.digest) in enforcement.hits
     if enforcement.payment.is_manual and state == "released":
-        return "Released without a message. Credit it by hand, unless your payment hub has it."
-    if enforcement.payment.is_manual and state == "held":
+        return "Released without a message. Credit it by hand, unless it is already credited."
+    if enforcement.payment.is_manual and state == "held" and not enforcement.is_cleared:
         return "Its late message has a hit. You may already have credited it by hand."
     if state == "held" and is_unapplied:
         return "Your reports show it as unapplied. Credit no customer before it is released."

@@ -489,7 +489,8 @@ def test_restore_neither_delivers_a_returned_payment_nor_returns_a_delivered_one
             assert "still held back" in gateway.decide_payment(name, "return_payment").text
 
 
-def test_block_is_placed_again_while_a_return_is_void_or_rejected(tmp_path):
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_amount_stays_blocked_until_its_return_settles(tmp_path, is_restored):
     name = "Ravenko Stellmire"
     with open_receiving_bank(tmp_path, level=9) as gateway:
         incoming, ledger, account = hold_back(gateway, name), gateway.ledger, gateway.account
@@ -504,14 +505,15 @@ def test_block_is_placed_again_while_a_return_is_void_or_rejected(tmp_path):
 
         gateway.bank.decide(name, "confirm_hit")
         gateway.decide_payment(name, "return_payment")
-        assert read_progress() == ("return_sent", 0)
-        gateway.run(gateway.database.write(reopen_decisions, gateway.vault, ledger.now_ms))
-        assert read_progress() == ("held", AMOUNT_MINOR)
-        gateway.decide_payment(name, "return_payment")
-        assert read_progress() == ("return_sent", 0)
+        assert read_progress() == ("returning", AMOUNT_MINOR)
+        assert "needs free funds" in gateway.close_case(name).text
+        ledger.seal(ledger.make_issue(account, AMOUNT_MINOR))
+        assert read_progress() == ("return_sent", AMOUNT_MINOR)
         pay_attempt(1, account)  # the marker of a rejection
         assert read_progress() == ("return_sent", AMOUNT_MINOR)
-        assert "blocked again" in gateway.close_case(name).text
-        ledger.seal(ledger.make_issue(account, AMOUNT_MINOR))
+        assert "still blocked" in gateway.close_case(name).text
+        if is_restored:
+            gateway.run(gateway.database.write(reopen_decisions, gateway.vault, ledger.now_ms))
+            assert read_progress() == ("held", AMOUNT_MINOR)
         pay_attempt(2, gateway.birch)
         assert read_progress() == ("returned", 0)

@@ -5,10 +5,12 @@ import uuid
 from types import SimpleNamespace
 
 import pytest
+from sqlalchemy import delete, update
 
 from tallystick import LocalSigner
 from tallystick.cli.bank.signing_setup import update_log
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
 from tallystick.services.books.compliance.screening.hits import clear_hit, update_settings
 from tallystick.services.books.compliance.screening.policy import Settings
@@ -16,6 +18,7 @@ from tallystick.services.books.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
 )
+from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
 from tallystick.services.fraud.screening.missing_messages import MissingMessages
 from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.payment.returns import NO_MESSAGE_ID, may_omit_message
@@ -115,6 +118,12 @@ def test_fraud_service_blocks_a_credit_while_the_gateway_is_down(tmp_path):
         recent = pay_without_message(gateway)
         assert read_blocks_after(10_000, announced, credit, recent) == [0, AMOUNT_MINOR, 0]
         assert read_blocks_after(20_000, recent) == [AMOUNT_MINOR]
+        larger = gateway.announce("Henrike Aldous")
+        fields = {"payment_id": larger.id, "payload_root": larger.message.root}
+        larger.raw = gateway.ledger.make_transfer(gateway.birch, gateway.account, 99_00, **fields)
+        gateway.scenario.seal("received", larger.raw)
+        gateway.harness.index_new_blocks()
+        assert read_blocks_after(20_000, larger) == [99_00]
 
 
 def needs_message(gateway, message):
@@ -174,6 +183,33 @@ def test_message_is_not_delivered_after_a_release_for_crediting_by_hand(gateway,
     assert not gateway.run(
         gateway.database.read(interbank_store.lock_states, [payment.message.key])
     )
+
+
+@pytest.mark.parametrize("has_hit", [False, True])
+def test_release_for_crediting_by_hand_survives_a_restore(tmp_path, has_hit):
+    def restore(connection):
+        connection.execute(update(HITS).values(state="open"))
+        connection.execute(update(STOPPED).values(state="held", is_manual=None, due_ms=0))
+        for table in () if has_hit else (HITS, BLOCKED, STOPPED, ALERTS):
+            connection.execute(delete(table))
+
+    with open_receiving_bank(tmp_path) as gateway:
+        pay_ahead_of_message(gateway, payment := gateway.announce("Henrike Aldous"))
+        gateway.harness.index_new_blocks()
+        for _ in range(2):  # officers decide before the fraud service has blocked anything
+            gateway.run(gateway.search.recover())
+            gateway.ledger.now_ms += 6_000
+        gateway.bank.decide(name := f"Payment {payment.uetr}", "clear_hit")
+        gateway.work(4)
+        assert gateway.read_payment(name)["state"] == "released"
+        gateway.run(gateway.database.write(restore))
+        gateway.store_message(payment.message)
+        pass_grace_period(gateway)
+        if not has_hit:
+            gateway.bank.decide(name, "clear_hit")
+            gateway.work()
+        assert "unless it is already credited" in gateway.read_payment(name)["status"]
+        assert not gateway.is_delivered(payment)
 
 
 def test_late_message_releases_its_credit_only_if_it_is_clear(gateway):
