@@ -198,9 +198,12 @@ def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     payment, state = enforcement.payment, enforcement.payment.state
     if state in ("released", "returned"):
         return _Step(state)  # an undelivered message is screened again after each decision
-    # A return that a restore has lost must not be confused with that of another payment.
+    restored_ms = read_restored_ms(snapshot.connection)
+    since_ms = snapshot.as_of.time_ms - snapshot.genesis.parameters.max_validity_ms
+    # A return that officers did not order lifts no block, unless a restore may have lost the order.
     has_return = enforcement.outcome in ("settled", "pending") and (
-        not enforcement.blocked_minor or has_unique_uetr(snapshot, payment)
+        not enforcement.blocked_minor
+        or (restored_ms > min(since_ms, payment.stopped_ms) and has_unique_uetr(snapshot, payment))
     )
     if has_return or state != "held":
         return _plan_return(snapshot, enforcement)
@@ -208,9 +211,7 @@ def _plan_incoming(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
         return _plan_block(enforcement)
     if not enforcement.is_cleared:
         # A return that a restore has voided can reach the ledger until its deadline.
-        since_ms = snapshot.as_of.time_ms - snapshot.genesis.parameters.max_validity_ms
-        is_restored = read_restored_ms(snapshot.connection) > max(since_ms, payment.stopped_ms)
-        return _Step(refusal="", rechecks=is_restored)
+        return _Step(refusal="", rechecks=restored_ms > since_ms)
     return _Step() if enforcement.seized_minor else _plan_release(snapshot, enforcement)
 
 
