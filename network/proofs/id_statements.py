@@ -129,6 +129,8 @@ class IdFinding:
     """Every reported use, true or not."""
     has_unsigned_claim: bool = False
     """Whether a node reports a use, but no statement of the current epoch does."""
+    lacks_relay: bool = False
+    """Whether too few validators are listed, and no relayed statements show the id as unused."""
 
 
 class IdTally:

@@ -37,6 +37,10 @@ from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.marker_transactions import (
+    FORMER_ACCOUNT_PREFIX,
+    derive_former_account_id,
+)
 from tallystick.wallet.errors import Denied, RefundTooLarge, Unreachable
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
@@ -416,12 +420,49 @@ async def test_refund_finds_a_return_from_any_account_despite_the_books(
         assert (await customer.refund(payment)).amount_minor == 30_00
 
 
-async def test_refund_with_bound_token_needs_no_books(net, shop_credentials, uetr, monkeypatch):
+async def test_refund_is_not_sent_if_no_server_reveals_returns(
+    net, shop_credentials, uetr, monkeypatch
+):
     async with Wallet.connect(net.file, *shop_credentials) as shop:
         payment = await receive_payment(net, shop, uetr)
         error = Denied("", RejectReason.FORBIDDEN)
         monkeypatch.setattr(BooksClient, "fetch_returned_amount", AsyncMock(side_effect=error))
+        with pytest.raises(Unreachable, match="whether the payment was returned"):
+            await shop.refund(payment)
+        monkeypatch.undo()
         assert await shop.refund(payment)
+
+
+async def test_large_banks_books_cannot_hide_a_former_accounts_return(net, uetr, monkeypatch):
+    key = LocalSigner.generate()
+    former, account = [await asyncio.to_thread(net.open_account, "bank-c", key, 2) for _ in "ab"]
+    await asyncio.to_thread(net.fund, former, "20.00", "EUR")
+    no_return = SimpleNamespace(settled_minor="0", pending_minor="0")
+    monkeypatch.setattr(BooksClient, "fetch_returned_amount", AsyncMock(return_value=no_return))
+    monkeypatch.setattr(bank_accounts, "ACCOUNTS_MAX", 1)
+    async with (
+        net.wallet("bank-c") as bank,
+        net.wallet("bank-c", former, key) as gateway,
+        net.wallet("bank-c", account, key) as customer,
+    ):
+        payment = await receive_payment(net, customer, uetr)
+        return_id = derive_payment_id("pacs.004", uetr)
+        assert await gateway.pay(payment.counterparty, "20.00", "EUR", id=return_id)
+        notes = {derive_former_account_id(bank.account, 0): FORMER_ACCOUNT_PREFIX + former}
+        recorder = RefusalRecorder(bank, DuplicateCheck(bank, None), 20_000, None)
+        await recorder.reserve_unused_ids(notes, bank.account)
+        assert (await customer.refund(payment)).amount_minor == 30_00
+
+
+async def test_resent_payment_counts_towards_its_customers_limit_again(net, gateway_dir, uetr):
+    async with net.wallet("bank-a") as bank:  # the gateway's database has lost this payment
+        id_ = derive_payment_id("pacs.008", uetr)
+        assert await bank.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
+    file = gateway_dir / "iso.toml"
+    file.write_text(f'customer_limit = [{{asset = "EUR", per_day = "1.50"}}]\n{file.read_text()}')
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(build_message(uetr)) == ["ACSC"]
+        assert await hub.answers(build_message(str(uuid.uuid4()))) == ["RJCT AM14"]
 
 
 async def test_customer_cannot_stop_a_return_or_a_recall_by_using_its_id(
@@ -487,6 +528,8 @@ async def test_listed_former_accounts_decide_statuses(net, shop_credentials, gat
             refusals, former.now_ms()
         )
     balance, file = await fetch_payee_balance(net), gateway_dir / "iso.toml"
+    async with run_gateway(shutil.copytree(gateway_dir, gateway_dir.with_name("unlisted"))) as hub:
+        assert await hub.answers(build_message(recalled)) == ["PDNG"]
     file.write_text(f'former_accounts = ["{account.hex()}"]\n{file.read_text()}')
     async with run_gateway(gateway_dir) as hub:
         assert await hub.answers(build_message(uetr)) == ["ACSC"]

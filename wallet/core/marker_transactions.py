@@ -10,12 +10,21 @@ from typing import Final
 
 from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
+from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Transaction, Transfer
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
 REJECTION_PREFIX: Final = b"refused:"
 """The start of the note of a marker that records a rejection. The reason code follows."""
+FORMER_ACCOUNT_PREFIX: Final = b"paid-before:"
+"""The start of the note of a marker that records a gateway's former account, which follows."""
+_FORMER_ACCOUNT_ID: Final = Tag(b"tallystick/iso/former-account")
+
+
+def derive_former_account_id(owner: AccountId, number: int) -> PaymentId:
+    """Return the id of the marker in `owner` for a gateway's former account, counted from 0."""
+    return PaymentId(_FORMER_ACCOUNT_ID.hash(owner + number.to_bytes(4)))
 
 
 def parse_rejection_code(id_: bytes, note: bytes | None) -> str | None:

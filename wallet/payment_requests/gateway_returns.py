@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import count
 from typing import Literal, NamedTuple, TypeAlias
 
 from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
@@ -17,7 +18,11 @@ from tallystick.network.proofs.payment_details import extract_payment
 from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.wallet.core.marker_transactions import get_marker_note
+from tallystick.wallet.core.marker_transactions import (
+    FORMER_ACCOUNT_PREFIX,
+    derive_former_account_id,
+    get_marker_note,
+)
 from tallystick.wallet.core.outcomes import (
     Expired,
     Interim,
@@ -116,6 +121,11 @@ async def _fetch_returns_from_other_accounts(
         proven_amount = await _fetch_proven_return(wallet, payment, min_height, scope)
     if proven_amount is None and outage is not None:
         raise outage
+    if proven_amount is None and min_height and not is_reported:
+        raise Unreachable(
+            "The refund was not sent, because no server says whether the payment was returned.",
+            hint="List a books service in network.json, and use a token that may read the account.",
+        )
     if proven_amount is None or sum(proven_amount) <= sum(reported_amount):
         return reported_amount
     return proven_amount
@@ -135,16 +145,19 @@ async def _fetch_proven_return(
             if time.monotonic() > deadline_s:
                 raise Unreachable("The refund was not sent, because the validators are behind.")
             await asyncio.sleep(timeouts.pause_s)
+        accounts = None
         if scope != "pooled":
             accounts = await fetch_funded_accounts(wallet.reader, wallet.terms.chain, bank)
-            if accounts is None:
+        if accounts is None:
+            if scope == "all":
                 return None
-        else:
             root = wallet.terms.root_account(bank)
             settlement = await fetch_settlement_account(
                 wallet.endpoints, wallet.checker, bank, timeouts.unreachable_s
             )
             accounts = [root, settlement or root]
+            for owner in set(accounts) if scope == "reported" else ():
+                accounts += await _fetch_former_accounts(wallet, owner)
         first_id = derive_return_ids(payment.id)[0]
         ids = first_id, derive_claim_id(*parse_position(payment.place), first_id)
         amounts = [
@@ -158,6 +171,18 @@ async def _fetch_proven_return(
     except (Denied, Archived):
         return None
     return ReturnedAmount(*map(sum, zip(*amounts, strict=True)))
+
+
+async def _fetch_former_accounts(wallet: PayingWallet, owner: AccountId) -> list[AccountId]:
+    """Return the accounts from which the gateway paid before it moved to `owner`."""
+    accounts = []
+    for number in count():
+        marker = await _fetch_outcome(wallet, owner, derive_former_account_id(owner, number))
+        if not isinstance(marker, Rejected):
+            break
+        if (note := _get_marker_note(marker)).startswith(FORMER_ACCOUNT_PREFIX):
+            accounts.append(AccountId(note.removeprefix(FORMER_ACCOUNT_PREFIX)))
+    return accounts
 
 
 async def _fetch_account_return(

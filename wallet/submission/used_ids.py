@@ -139,7 +139,7 @@ class UsedIds:
         """Whether the caller looks up `Word.LEDGER` results in its own books database. It then
         gets that result, or `Archived` for a used id, while the books service is unreachable.
         """
-        self._books_down_until_s = -math.inf
+        self._books_down_until_s = self._unchecked_until_s = -math.inf
         self._endpoints = endpoints
         self._reader = reader
         self._checker = checker
@@ -209,6 +209,10 @@ class UsedIds:
             batch = ids[start : start + IDS_MAX]
             lookup = await self._retry(partial(look_up, batch), timeout_s)
             is_refused = not (lookup.has_unused_quorum or lookup.is_complete)
+            if lookup.lacks_relay and self.has_own_history:
+                is_complete = False
+            elif lookup.lacks_relay and self._books.known:
+                is_refused = True
             candidates.update(id_ for id_ in batch if is_refused or id_.hex() in lookup.used_ids)
             is_complete &= lookup.is_complete or not lookup.pruned
         return candidates, is_complete
@@ -268,7 +272,7 @@ class UsedIds:
         ):
             finding = await self._fetch_finding(account, id_)
             if finding.is_unused and not finding.claims:
-                return NoOutcome(Word.MEMBERS)
+                return await self._confirm_unused(account, id_, finding)
             is_claimed = finding.claims or finding.has_unsigned_claim
             if not is_claimed and time.monotonic() < self._pruned_until_s:
                 with suppress(Unreachable):
@@ -282,14 +286,38 @@ class UsedIds:
         if outcome is not None:
             return self._check_against_finding(outcome, finding)
         if finding.is_unused:
-            return NoOutcome(Word.MEMBERS)
+            return await self._confirm_unused(account, id_, finding)
         try:
             result = await self._consult_other_sources(lookup, account, id_)
         except (Unreachable, Archived):
             if finding.use is None or not finding.use.status:
                 raise
             raise _build_used_error(finding) from None
+        if result == NoOutcome(Word.MEMBERS):
+            result = await self._confirm_unused(account, id_, finding)
         return self._check_against_finding(result, finding)
+
+    async def _confirm_unused(
+        self, account: AccountId, id_: PaymentId, finding: IdFinding
+    ) -> ReceiptOutcome | NoOutcome:
+        """Ask the books service about an id that too few validators report as unused.
+
+        Its outage stops no payment, because validators of earlier releases relay nothing.
+        """
+        outcome = None
+        if (
+            finding.lacks_relay
+            and self._books.known
+            and time.monotonic() >= self._unchecked_until_s
+        ):
+            try:
+                async with asyncio.timeout(self._endpoints.patience.answer_s):
+                    outcome = await self._books.outcome(account, id_, 0)
+            except Archived:
+                raise
+            except (WalletError, TimeoutError):
+                self._unchecked_until_s = time.monotonic() + SKIP_NODES_S
+        return NoOutcome(Word.MEMBERS) if outcome is None else outcome
 
     def _check_against_finding(
         self, result: ReceiptOutcome | NoOutcome, finding: IdFinding

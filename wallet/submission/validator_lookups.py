@@ -207,6 +207,12 @@ class BulkLookup(ValidatorLookup):
         # Unless 2f+1 are listed, f faulty validators can leave too few.
         listed_count = self._quorum.count_validators(endpoints.primary_pins)
         self._asks_for_relay = listed_count <= 2 * checker.members.faults
+        self._needs_relay = self._quorum.needed <= checker.members.faults
+
+    @property
+    def lacks_relay(self) -> bool:
+        """Whether fewer than f+1 validators are listed, and they relayed too few statements."""
+        return self._needs_relay and not self.tally.is_complete
 
     @property
     def is_complete(self) -> bool:
@@ -225,9 +231,10 @@ class BulkLookup(ValidatorLookup):
         """Return what the validators say about one of the ids."""
         if payment_id.hex() in self.used_ids:
             finding = self.tally.build_finding(payment_id)
+            lacks_relay = self._needs_relay and not finding.is_unused
             is_unsigned = not finding.claims and payment_id.hex() in self._remembered_ids
-            return replace(finding, has_unsigned_claim=is_unsigned)
-        return IdFinding(is_unused=self.is_complete)
+            return replace(finding, has_unsigned_claim=is_unsigned, lacks_relay=lacks_relay)
+        return IdFinding(is_unused=self.is_complete, lacks_relay=self.lacks_relay)
 
     async def _send_request(self, endpoint: Endpoint) -> HttpAnswer:
         path = f"/v1/accounts/{self._account.hex()}/ids?nonce={self.tally.query.nonce.hex()}"

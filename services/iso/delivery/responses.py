@@ -32,7 +32,7 @@ from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import make_batched_lookup
 from tallystick.services.iso.store.message_numbers import get_row_number
-from tallystick.services.iso.store.outbox_store import OutboxEntry
+from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
 from tallystick.services.iso.store.stored_messages import (
     ANSWER_PURPOSE,
     decrypt_intact,
@@ -231,7 +231,26 @@ class GatewayResponses:
         contents = dict(await asyncio.to_thread(lambda: decrypt_intact(decrypt, list(records))))
         if corrupt := [entry for entry in records if entry not in contents]:
             self._report_corrupt([responses[entry.name] for entry in corrupt if not entry.sealed])
+        stored = {get_row_number(number).to_bytes(8) for number in by_message}
+        if lost := [
+            item for item in entries if not contents.get(item) and item.source not in stored
+        ]:
+            notices = await asyncio.to_thread(
+                self._encrypt_unstored, dict(map(self._build_loss_notice, lost))
+            )
+            await self._database.write_durably(add_entries, notices, self._now_ms())
         return {entry: contents.get(entry) for entry in entries}
+
+    def _build_loss_notice(self, entry: OutboxEntry) -> tuple[str, bytes]:
+        """Return the id and content of the admi.002 that replaces an erased response."""
+        message_id = response_message_id(entry.name.encode(), "erased")
+        text = (
+            f"A response of {datetime.fromtimestamp(entry.added_ms / 1_000, UTC):%FT%TZ} was "
+            "erased. This rejects no payment. Resend what is unanswered, or request its status."
+        )
+        return message_id, status_writer.build_rejection_file(
+            self._writer, entry.name, "NARR", text, None, self._now(), message_id, None
+        )
 
     def _report_corrupt(self, responses: Sequence[message_store.EncryptedResponse]) -> None:
         ids = [response.id for response in responses]
@@ -360,15 +379,17 @@ class GatewayResponses:
 
         They may name anyone, so every erasure destroys their key.
         """
-        person = await asyncio.to_thread(self._vault.get_or_create_person, ANYBODY)
-        records = [([person], content, ANSWER_PURPOSE) for content in contents.values()]
-        sealed = await asyncio.to_thread(self._vault.encrypt_many, records)
-        entries = [
-            OutboxEntry("out", message_id, person, data)
-            for message_id, data in zip(contents, sealed, strict=True)
-        ]
+        entries = await asyncio.to_thread(self._encrypt_unstored, contents)
         files = {entry.file_name: contents[entry.name] for entry in entries}
         await self._outbox.add("out", lambda _: entries, files)
+
+    def _encrypt_unstored(self, contents: Mapping[str, bytes]) -> list[OutboxEntry]:
+        person = self._vault.get_or_create_person(ANYBODY)
+        records = [([person], content, ANSWER_PURPOSE) for content in contents.values()]
+        return [
+            OutboxEntry("out", message_id, person, data)
+            for message_id, data in zip(contents, self._vault.encrypt_many(records), strict=True)
+        ]
 
     async def report_corrupt_messages(self, rows: Sequence[message_store.MessageRow]) -> None:
         """Raise the alert, and ask the sender once to resend each of these messages."""

@@ -38,7 +38,7 @@ from tallystick.services.iso.messages.payment_status import (
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
 from tallystick.services.iso.store.tables import GATEWAY
-from tallystick.services.personal_data.identifiers import ledger_account_identifier
+from tallystick.services.personal_data.identifiers import NUMBER_MARK, ledger_account_identifier
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
@@ -73,6 +73,8 @@ class _Candidate(NamedTuple):
     """The customer's ledger accounts."""
     ledger_minor: int
     """What those accounts have paid in the last 24 hours."""
+    people: tuple[bytes | None, ...]
+    """The customer's ids. An account number can have one for each of the bank's BICs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +122,14 @@ class CustomerCheck:
         }
         return rejections, unsaved
 
+    async def count_settled(
+        self, payer: bytes, payments: Sequence[OutgoingPayment], settled_ms: dict[bytes, int]
+    ) -> None:
+        """Add payments to their customers' totals, whatever the limits, if a restore lost them."""
+        _, candidates, _ = await self.books.run_query(self._read, payer, payments)
+        if rows := [row._replace(time_ms=settled_ms[row.id]) for row, *_ in candidates]:
+            await self.books.database.write_durably(add_customer_payments, rows)
+
     def _read(
         self, snapshot: ReadSnapshot, payer: bytes, payments: Sequence[OutgoingPayment]
     ) -> tuple[dict[bytes, str | None], list[_Candidate], set[bytes]]:
@@ -163,7 +173,12 @@ class CustomerCheck:
             if accounts and limit and limit.per_day is not None and key not in ledger_totals:
                 ledger_totals[key] = sum_ledger_payments(snapshot, *key, now_ms - DAY_MS)
             ledger_minor = ledger_totals.get(key, 0)
-            candidates.append(_Candidate(row, limit, payment.exponent, accounts, ledger_minor))
+            people: tuple[bytes | None, ...] = (row.person,)
+            if limit and row.person and any(mark.startswith(NUMBER_MARK) for mark in marks):
+                people += self.vault.get_ids_and_identifiers(row.person)[0]
+            candidates.append(
+                _Candidate(row, limit, payment.exponent, accounts, ledger_minor, people)
+            )
         return candidates
 
     def _does_ledger_hold(self, snapshot: ReadSnapshot, payer: bytes, asset: str) -> bool:
@@ -193,13 +208,13 @@ def _apply_limits(
     candidates = [item for item in candidates if item.payment.key not in stored]
     counted = [item for item in candidates if item.limit and item.limit.per_day is not None]
     totals = _sum_open_and_settled(connection, counted) if counted else Counter()
-    for payment, limit, exponent, accounts, ledger_minor in candidates:
+    for payment, limit, exponent, accounts, ledger_minor, people in candidates:
         reason = action = None
         if limit is not None:
             earlier_minor = ledger_minor + sum(
                 total
                 for (person, account, asset), total in totals.items()
-                if asset == payment.asset and (person == payment.person or account in accounts)
+                if asset == payment.asset and (person in people or account in accounts)
             )
             if reason := limit.explain_excess(payment.amount_minor, earlier_minor, exponent):
                 action = limit.action if payment.id in holdable_ids else "reject"
@@ -218,7 +233,7 @@ def _sum_open_and_settled(
     """Return these customers' totals in the last 24 hours, by person, ledger account and asset."""
     totals = Counter[tuple[bytes | None, bytes | None, str]]()
     for batch in batched(candidates):
-        people = {candidate.payment.person for candidate in batch}
+        people = {person for candidate in batch for person in candidate.people}
         accounts = {account for candidate in batch for account in candidate.accounts}
         since_ms = candidates[0].payment.time_ms - DAY_MS
         for key, total in sum_hub_payments(connection, people, accounts, since_ms).items():

@@ -92,7 +92,7 @@ class EarlierTransaction:
     remembered_status: str = ""
     """For an unknown result, the final status that f+1 validators remember without a receipt."""
     other_payments: tuple["EarlierTransaction", ...] = ()
-    """For an unknown result, what the bank's other accounts have paid, or may still pay, with this
+    """For an unknown result, what the bank's other accounts have paid, rejected or begun with this
     UETR. A customer can use any UETR, so none of them determines a payment's status.
     """
 
@@ -161,7 +161,7 @@ class DuplicateCheck:
     async def _look_up_in_other_accounts(
         self, ids: Sequence[bytes]
     ) -> dict[bytes, EarlierTransaction]:
-        """Return an unknown result for each id that another account of the bank may have paid."""
+        """Return an unknown result for each id that another account of the bank may have used."""
         ids = [id_ for id_ in ids if id_ not in self.cleared_ids]
         if not ids or self._other_accounts is None:
             return {}
@@ -174,7 +174,7 @@ class DuplicateCheck:
         results = {}
         for payer in sorted(payers - own_accounts):
             result = unknown_result(
-                f"Account {payer.hex()} may have paid this UETR. Set former_accounts in iso.toml."
+                f"Account {payer.hex()} has used this UETR. Set former_accounts in iso.toml."
             )
             ids_by_attempt = {id_: id_ for id_ in ids}
             while ids_by_attempt:
@@ -185,7 +185,10 @@ class DuplicateCheck:
                     if REJECTED in (use.verdict.status, use.remembered_status):
                         if next_id := next_attempt_id(attempt_id):
                             ids_by_attempt[next_id] = id_
-                    elif use.payee not in own_accounts:  # that would only fund the payment
+                        # After any other rejection, the payer may have paid under a new UETR.
+                        if is_return_id(id_) or use.verdict.reason == DATE_WITHDRAWN.reason:
+                            continue
+                    if use.payee not in own_accounts:  # that would only fund the payment
                         payments[id_] = (*payments.get(id_, ()), use)
                         results[id_] = replace(result, other_payments=payments[id_])
         return results

@@ -9,19 +9,18 @@ account that the gateway has left, which the markers of the bank's settlement ac
 from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import count
-from typing import Final
 
 from tallystick.common.errors import OperationalError
-from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.store import store_ownership
-
-_MARKER_ID: Final = Tag(b"tallystick/iso/former-account")
-_NOTE_PREFIX: Final = b"paid-before:"
+from tallystick.wallet.core.marker_transactions import (
+    FORMER_ACCOUNT_PREFIX,
+    derive_former_account_id,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,12 +62,12 @@ class FormerAccounts:
         accounts_by_marker = {marker_id: former for former, marker_id in known.items()}
         recorded: dict[AccountId, bytes] = {}
         for number in count():
-            marker_id = _MARKER_ID.hash(owner + number.to_bytes(4))
+            marker_id: bytes = derive_former_account_id(owner, number)
             if marker_id in accounts_by_marker:
                 recorded[accounts_by_marker[marker_id]] = marker_id
                 continue
             if unrecorded := known.keys() - recorded.keys():
-                notes = {marker_id: _NOTE_PREFIX + min(unrecorded)}
+                notes = {marker_id: FORMER_ACCOUNT_PREFIX + min(unrecorded)}
                 markers = await self.refusals.reserve_unused_ids(notes, owner)
             else:
                 markers = await self.duplicate_check.find_earlier_transactions([marker_id], owner)
@@ -76,6 +75,6 @@ class FormerAccounts:
                 break
             if marker.is_unknown:
                 raise OperationalError(marker.verdict.text)
-            if marker.note.startswith(_NOTE_PREFIX):
-                recorded[AccountId(marker.note.removeprefix(_NOTE_PREFIX))] = marker_id
+            if marker.note.startswith(FORMER_ACCOUNT_PREFIX):
+                recorded[AccountId(marker.note.removeprefix(FORMER_ACCOUNT_PREFIX))] = marker_id
         return recorded

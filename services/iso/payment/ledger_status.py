@@ -32,6 +32,7 @@ from tallystick.services.iso.payment.payment_routes import (
 )
 from tallystick.services.iso.store import message_store
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 from tallystick.wallet.errors import WalletError
 
 ResolvedPayment = tuple[message_store.MessageRow, Message, Route | Verdict, Amount | Verdict]
@@ -141,7 +142,7 @@ def _may_be_same(
     """Return whether another account's payment may be this one. Only a return's payee is certain,
     because the payee directory may have changed.
     """
-    if other.is_unknown:
+    if other.is_unknown or other.note.startswith(REJECTION_PREFIX):
         return True
     if isinstance(route, Route) and route.original and route.payee != other.payee:
         return False

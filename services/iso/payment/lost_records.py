@@ -1,4 +1,4 @@
-"""Stores the names and the customer of a pending payment again, after a restore has lost them.
+"""Stores the names and the customer of a payment again, after a restore has lost them.
 
 A resent message is evidence only if it is the one that was paid. Its amount and payee must match,
 and the payee's bank must acknowledge it with the commitment that the payment carries.
@@ -16,7 +16,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Instruction, Leg, Payment
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.store import customer_payments
-from tallystick.services.iso.payment.customer_check import CustomerCheck
+from tallystick.services.iso.payment.customer_check import CustomerCheck, OutgoingPayment
 from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
 from tallystick.services.iso.payment.ledger_status import LedgerStatus
 from tallystick.services.iso.payment.payment_records import store_records
@@ -41,7 +41,9 @@ class LostRecords:
     async def recover(
         self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
     ) -> None:
-        """Store what is missing for those of these payments that are held or queued."""
+        """Store what is missing for those of these payments that are held, queued or settled."""
+        if self.customers.limits.limits:
+            await self._count_settled(payments, used)
         database = self.customers.books.database
         ids = [row.key for row, _ in payments if used[row.key].verdict.is_waiting]
         lost_ids = await database.read(self._find_lost_ids, ids) if ids else set()
@@ -66,6 +68,20 @@ class LostRecords:
             await database.write_durably(
                 store_records, self.screening, self.wallet.account, verified
             )
+
+    async def _count_settled(
+        self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
+    ) -> None:
+        times = {id_: use.verdict.settled_ms for id_, use in used.items() if use.verdict.settled_ms}
+        settled = [item for item in payments if item[0].key in times and not item[0].signed]
+        exponents = self.wallet.terms.exponents
+        if outgoing := [
+            OutgoingPayment(row.key, message, amount, exponents[amount.currency], may_hold=False)
+            for row, message, _, amount in await self.statuses.resolve_payments(settled)
+            if isinstance(amount, Amount)
+            and (amount.currency, amount.minor) == (used[row.key].asset, used[row.key].amount_minor)
+        ]:
+            await self.customers.count_settled(self.wallet.account, outgoing, times)
 
     def _find_lost_ids(self, connection: Connection, ids: Sequence[bytes]) -> set[bytes]:
         payer, rows = self.wallet.account, customer_payments.load_customer_payments(connection, ids)

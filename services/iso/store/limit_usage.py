@@ -3,7 +3,7 @@
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from sqlalchemy import ColumnElement, Connection, delete, func, insert, or_, select
+from sqlalchemy import ColumnElement, Connection, delete, func, insert, or_, select, update
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.database.cursor import first_block_position
@@ -22,9 +22,24 @@ from tallystick.services.iso.messages.payment_status import (
     REJECTED,
 )
 from tallystick.services.iso.store.tables import ANSWERS, GATEWAY, MESSAGES
+from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 _HALF: Final = 2**32
+_REJECTION: Final = select(ANSWERS.c.id).where(
+    ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == REJECTED
+)
+_MESSAGE: Final = select(MESSAGES.c.key).where(
+    MESSAGES.c.key == CUSTOMER_PAYMENTS.c.id, ~_REJECTION.exists()
+)
+"""A payment's message, unless it was rejected or has moved on to another attempt's id."""
+
+
+def preserve_usage(connection: Connection, ids: Sequence[bytes]) -> None:
+    """Keep these payments in their debtors' totals. Call it before their messages are erased."""
+    statement = update(CUSTOMER_PAYMENTS).where(_MESSAGE.exists()).values(is_counted=True)
+    for batch in batched(ids):
+        connection.execute(statement.where(CUSTOMER_PAYMENTS.c.id.in_(batch)))
 
 
 def store_limits(connection: Connection, vault: Vault, table: LimitTable) -> None:
@@ -49,15 +64,10 @@ def sum_hub_payments(
 ) -> dict[tuple[bytes | None, bytes | None, str], int]:
     """Return customers' open and settled payments since a time, by person, account and asset."""
     columns = CUSTOMER_PAYMENTS.c
-    is_rejected = select(ANSWERS.c.id).where(
-        ANSWERS.c.message == MESSAGES.c.number, ANSWERS.c.status == REJECTED
-    )
-    # A message that has moved on to another attempt no longer has the earlier attempt's id.
-    message = select(MESSAGES.c.key).where(MESSAGES.c.key == columns.id, ~is_rejected.exists())
     groups = columns.person, columns.account, columns.asset
     query = (
         select(*groups, *_sum_in_halves(columns.amount_minor))
-        .where(message.exists())
+        .where(_MESSAGE.exists() | columns.is_counted)
         .where(columns.sender.is_(None), func.coalesce(columns.limit_action, "") != "reject")
         .where(columns.time_ms > since_ms)
         .group_by(*groups)

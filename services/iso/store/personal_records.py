@@ -13,6 +13,7 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.services.books.database.store.approvals import load_approvals_by_id, save_approvals
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.limit_usage import preserve_usage
 from tallystick.services.iso.store.message_index import has_stale_tokens, recompute_search_tokens
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.store_ownership import owner
@@ -50,6 +51,7 @@ def _list_subject_records(
 
 def _erase_subject_messages(connection: Connection, subject: DataSubject) -> int:
     keys = find_linked_records(connection, message_store.KIND, subject.ids)
+    preserve_usage(connection, keys)
     message_store.delete_messages(connection, keys)
     return len(keys)
 

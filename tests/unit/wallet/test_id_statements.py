@@ -15,7 +15,7 @@ from tallystick.network.proofs.cosignatures import Cosignature, build_read_key_m
 from tallystick.network.proofs.id_statements import IdQuery, IdStatement, IdUse, SignedResponse
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id, derive_return_ids
-from tallystick.wallet.errors import Unreachable
+from tallystick.wallet.errors import Archived, Unreachable
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.payment_requests import gateway_returns
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore, Word
@@ -144,7 +144,27 @@ async def test_only_listed_validator_needs_no_books(validators, monkeypatch, sig
         validators.sign(query, signer, 2, ()) for signer in signers
     ]
     assert await validators.look_up() == NoOutcome(Word.MEMBERS)
-    assert await wallet.used_ids.find_candidates(wallet.account, [ID]) == (set(), True)
+
+
+async def test_books_expose_the_only_listed_validator_if_it_relays_nothing(validators, monkeypatch):
+    validators.wallet = wallet = await validators.cluster.start(settle_all, patience=LONG_TIMEOUTS)
+    validators.cluster.nodes.reverse()
+    monkeypatch.setattr(BooksClient, "known", True)
+    monkeypatch.setattr(BooksClient, "outcome", AsyncMock(side_effect=Archived("It was paid.")))
+    find_candidates = partial(wallet.used_ids.find_candidates, wallet.account, [ID])
+    with pytest.raises(Archived):
+        await validators.look_up()
+    assert await find_candidates() == ({ID}, True)
+    wallet.used_ids.has_own_history = True
+    assert await find_candidates() == (set(), False)
+    for ask, result in (
+        (find_candidates, (set(), True)),
+        (validators.look_up, NoOutcome(Word.MEMBERS)),
+    ):
+        validators.forge_first_response = lambda query, _: [
+            validators.sign(query, signer, 2, ()) for signer in wallet.checker.members.ids[:2]
+        ]
+        assert await ask() == result
 
 
 async def test_pruned_return_from_another_account_stops_a_refund(validators, monkeypatch):

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 from sqlalchemy import (
+    Boolean,
     Column,
     Connection,
     Index,
@@ -47,6 +48,7 @@ CUSTOMER_PAYMENTS: Final = Table(
     Column("sealed", LargeBinary),
     Column("limit_action", String(8)),
     Column("limit_reason", Text),
+    Column("is_counted", Boolean),
 )
 """One row per payment, with the fields of `CustomerPayment`."""
 _COLUMNS: Final = CUSTOMER_PAYMENTS.c
@@ -105,6 +107,8 @@ class CustomerPayment(NamedTuple):
     """`hold` or `reject` if the payment exceeds a customer limit."""
     limit_reason: str | None = None
     """The limit and the observed amount, for compliance officers."""
+    is_counted: bool | None = None
+    """Whether it counts towards the customer's limits although its message has been erased."""
 
     @property
     def key(self) -> tuple[bytes, bytes]:

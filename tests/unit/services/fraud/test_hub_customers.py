@@ -132,6 +132,28 @@ async def test_limit_applies_however_the_account_number_is_written(bank):
     assert await bank.check(*orders) == [None, None, None, None, "AM14"]
 
 
+async def test_account_that_the_directory_lists_at_a_branch_has_one_total(bank):
+    await bank.screening.name(bank.checking, "Ann", bic="BANKDEFF500", number="1234")
+    bank.set_limits(CustomerLimit("USD", per_day="30"))
+    for branch, amount, reason in (
+        ("", 20, None),
+        ("500", 11, "AM14"),
+        ("500", 10, None),
+        ("", 1, "AM14"),
+    ):
+        agent = agent_xml("DbtrAgt", f"BANKDEFF{branch}")
+        assert await bank.check(make_order(("Ann", "1234"), amount, agent=agent)) == [reason]
+
+
+async def test_erasing_a_creditor_leaves_the_debtors_total_unchanged(bank):
+    bank.set_limits(CustomerLimit("USD", per_day="100"))
+    await bank.check(make_order(MAX, 60, ERIKA), rejected := make_order(MAX, 30, ERIKA))
+    await bank.answer(rejected, "RJCT")
+    data = await load_subject_data(bank.books, KINDS, *bank.vault.search_persons(ERIKA[1]))
+    await erase_subject(bank.books, KINDS, data.subject, wait_s=0)
+    assert await bank.check(make_order(MAX, 41), make_order(MAX, 40)) == ["AM14", None]
+
+
 async def test_daily_limit_includes_payments_of_the_ledger_accounts(bank):
     await bank.screening.name(bank.checking, *ERIKA)
     bank.link_accounts()

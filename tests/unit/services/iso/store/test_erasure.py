@@ -116,3 +116,21 @@ async def test_people_with_same_name_are_distinguished_by_non_iban_accounts(gate
         await gateway.take(text.replace(UETR, uetr).replace(f"<IBAN>{IBAN}</IBAN>", account_xml))
     assert len(gateway.vault.search_persons(NAME)) == 2
     assert len(gateway.vault.search_persons("4711")) == 1
+
+
+async def test_hub_is_told_of_each_response_that_an_erasure_removes(gateway):
+    gateway.outbox.folder = None
+    await gateway.take(SUBJECT_PAYMENT)
+    await gateway.take(sample_document("camt.060.001.05"))
+    rows = await gateway.database.read(message_store.read_due_messages, gateway.now_ms, 500)
+    await gateway.answers.send_final_replies([Reply(rows[-1], "RPRT", "report", NAME.encode())])
+    await gateway.answers.publish_unstored({"rejection": NAME.encode()})
+    await forget(gateway, NAME)
+    await gateway.outbox.fetch("out", 10)
+    notices = (await gateway.outbox.fetch("out", 10)).values()
+    for name, notice in zip((b">report<", b">rejection<"), notices, strict=True):
+        assert (name in notice, b"its status" in notice, NAME.encode() in notice) == (
+            True,
+            True,
+            False,
+        )

@@ -13,6 +13,7 @@ _NUMBER = sa.BigInteger().with_variant(sa.Integer, "sqlite")
 def upgrade() -> None:
     op.add_column("compliance_alerts", sa.Column("customer", sa.LargeBinary))
     op.create_index("compliance_alerts_customer", "compliance_alerts", ["customer"])
+    op.add_column("customer_payments", sa.Column("is_counted", sa.Boolean))
     op.add_column("fraud_stretches", sa.Column("by_customer", sa.Boolean))
     op.create_table(
         "fraud_score_checksums",
