@@ -12,7 +12,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benches import screened_network
-from benches.payment_hubs import GatewayAddress
+from benches.payment_hubs import INSTANT, GatewayAddress
 from benches.screened_network import BANKS, LIST_FILE, BenchBank
 from localnet.consortium import Consortium
 from localnet.gateway import get_root_account, open_root_wallet
@@ -58,7 +58,7 @@ def run_minimal_banks(folder: Path, options: argparse.Namespace) -> Iterator[Ban
         screened_network.run_validators(folder, options.members, options.confidential) as network,
     ):
         names = screened_network.write_sanctions_list(folder, options.names)
-        banks = _start_minimal_banks(network, urls)
+        banks = _start_minimal_banks(network, urls, INSTANT in options.channels)
 
         def fetch_balance() -> int:
             with open_root_wallet(network, BANKS[1]) as wallet:
@@ -110,13 +110,15 @@ def _add_gateway(bank: BenchBank, first: GatewayAddress, number: int) -> Gateway
     return first._replace(folder=folder, port=port)
 
 
-def _start_minimal_banks(network: LocalNetwork, urls: Mapping[str, str]) -> list[BenchBank]:
+def _start_minimal_banks(
+    network: LocalNetwork, urls: Mapping[str, str], is_instant: bool
+) -> list[BenchBank]:
     """Apply the starter limits, fund the payer, and start both banks' services."""
     with open_root_wallet(network, "central-bank") as governor:
         funding = governor.issue(get_root_account(network, BANKS[0]), "1000000.00", "EUR")
         if not (funding and governor.apply_change(STARTER_TEMPLATE)):
             raise ScriptError("the ledger rejected the funding or the starter limits")
-    banks = [BenchBank.create(network, name, urls.get(name, "")) for name in BANKS]
+    banks = [BenchBank.create(network, name, urls.get(name, ""), is_instant) for name in BANKS]
     with ThreadPoolExecutor() as pool:
         list(pool.map(BenchBank.start_screening, banks))
     for bank, peer in permutations(banks, 2):

@@ -11,6 +11,9 @@ seen. With --known-parties, one debtor pays the creditors of the warm-up, withou
 
 CPU time is measured at full load, and at two payments a second, where each is a batch of its own.
 
+The channel `instant` posts instant payments, which the payee's hub accepts immediately. One is
+complete when the payee's hub also has ACSC. At most 300 are in flight, because they cannot wait.
+
 With --production, the banks are those of the production network: set up with `bank setup`, the
 payee on PostgreSQL and SoftHSM, and on validators that have pruned, which takes three minutes.
 
@@ -44,7 +47,7 @@ from benches import screened_network
 from benches.bank_pair import BankPair, run_minimal_banks, run_production_banks
 from benches.iso import build_transfer_xml
 from benches.measurement import percentile, run_concurrently, run_load
-from benches.payment_hubs import PaymentHubs, generate_new_payments, open_session
+from benches.payment_hubs import INSTANT, PaymentHubs, generate_new_payments, open_session
 from benches.runner import BenchParser, build_run_table, log_progress, run_and_report
 from benches.screened_network import BANKS
 from benches.settlement import SINGLE_CONNECTIONS, throughput
@@ -60,6 +63,7 @@ AMOUNT_MINOR = 125
 """The amount of each message that `build_transfer_xml` returns."""
 MEMORY_STEPS = 10
 OVERLOAD = 5
+INSTANT_IN_FLIGHT_MAX = 300
 SINGLE_BATCHES_PER_S = 2
 SAMPLING = {"OTEL_TRACES_SAMPLER": "parentbased_traceidratio", "OTEL_TRACES_SAMPLER_ARG": "0.01"}
 SHARING = {"TALLYSTICK_TRACE_BANKS": "*", "TALLYSTICK_TRACE_VALIDATORS": "*"}
@@ -68,6 +72,7 @@ SHARING = {"TALLYSTICK_TRACE_BANKS": "*", "TALLYSTICK_TRACE_VALIDATORS": "*"}
 async def measure_rate(hubs: PaymentHubs, channel: str, count: int, in_flight: int) -> float:
     """Make `count` payments, `in_flight` at a time, and return the payments per second."""
     hubs.prepare_messages(count)
+    in_flight = min(in_flight, INSTANT_IN_FLIGHT_MAX) if channel == INSTANT else in_flight
     started_s = time.monotonic()
     await run_concurrently(lambda *_: hubs.pay(channel), count, in_flight)
     return count / (time.monotonic() - started_s)
@@ -125,7 +130,7 @@ async def measure_channels(
     results: dict[str, Any] = {}
     for channel in options.channels:
         log_progress(f"{options.payments:,} payments by {channel}")
-        if channel == "http":
+        if channel != "folder":
             await hubs.open_connections(min(options.in_flight, options.payments))
         await measure_rate(hubs, channel, options.creditors, options.in_flight)  # warm-up
         await wait_until_idle()
@@ -183,9 +188,10 @@ async def drive_hubs(banks: BankPair, options: argparse.Namespace) -> tuple[dict
     async with open_session(banks.payers[0]) as session:
         hubs = PaymentHubs(banks.payers, banks.payee, session, messages, options.spread)
         consumer = asyncio.create_task(hubs.consume_folders(options.timeout))
+        acceptor = asyncio.create_task(hubs.accept_offers())
         measurement = asyncio.create_task(measure(hubs, banks, options))
         finished, unfinished = await asyncio.wait(
-            (consumer, measurement), return_when=asyncio.FIRST_COMPLETED
+            (consumer, acceptor, measurement), return_when=asyncio.FIRST_COMPLETED
         )
         for task in unfinished:
             task.cancel()
@@ -289,7 +295,7 @@ def parse_options(words: list[str]) -> argparse.Namespace:
     parser.add_number("--names", 25_000, "names on the sanctions list")
     parser.add_number("--creditors", 1_000, "creditors that the warm-up pays", 1)
     parser.add_flag("--known-parties", "pay only the creditors of the warm-up")
-    parser.add_argument("--channels", nargs="+", choices=CHANNELS, default=CHANNELS)
+    parser.add_argument("--channels", nargs="+", choices=(*CHANNELS, INSTANT), default=CHANNELS)
     parser.add_number("--members", 4, "validators", 1)
     parser.add_number("--timeout", 120, "seconds without progress after which a payment is lost")
     parser.add_flag("--confidential", "use operators and feed books")

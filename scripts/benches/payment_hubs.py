@@ -3,9 +3,11 @@
 import asyncio
 import re
 import time
+import uuid
 from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from datetime import UTC, datetime
 from itertools import chain, cycle, islice
 from pathlib import Path
 from typing import NamedTuple
@@ -25,6 +27,11 @@ KEEP_ALIVE_S = IDLE_CONNECTION_S - 15
 """Shorter than the gateway's limit, so that no request is sent on a connection that it closes."""
 STATUS, MESSAGE = "ACSC", "delivered message"
 DEBIT, CREDIT = "payer's camt.054", "payee's camt.054"
+OFFER_STATUS = "payee's ACSC"
+INSTANT = "instant"
+"""The channel of instant payments, which are posted over HTTPS."""
+ANSWERS_MAX = 200
+"""Answers in one pacs.002, which must stay small enough for the gateway's instant lane."""
 _UETR = re.compile(rb"UETR>([0-9a-f-]{36})<")
 
 
@@ -65,6 +72,26 @@ def generate_new_payments(names: Iterator[str]) -> Iterator[str]:
         )
 
 
+def make_instant(message: bytes) -> bytes:
+    """Return a pacs.008 as an instant payment that the customer orders now."""
+    instrument = b"</PmtId><PmtTpInf><LclInstrm><Cd>INST</Cd></LclInstrm></PmtTpInf>"
+    acceptance = f"<AccptncDtTm>{datetime.now(UTC).isoformat()}</AccptncDtTm><ChrgBr>"
+    return message.replace(b"</PmtId>", instrument).replace(b"<ChrgBr>", acceptance.encode())
+
+
+def build_acceptance(uetrs: Sequence[str]) -> bytes:
+    """Return a pacs.002 that accepts offers."""
+    answers = "".join(
+        f"<TxInfAndSts><OrgnlUETR>{uetr}</OrgnlUETR><TxSts>ACCP</TxSts></TxInfAndSts>"
+        for uetr in uetrs
+    )
+    return (
+        '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.002.001.10"><FIToFIPmtStsRpt><GrpHdr>'
+        f"<MsgId>{uuid.uuid4().hex}</MsgId><CreDtTm>{datetime.now(UTC).isoformat()}</CreDtTm>"
+        f"</GrpHdr>{answers}</FIToFIPmtStsRpt></Document>"
+    ).encode()
+
+
 class PaymentHubs:
     """Sends messages to the payer's first gateway, or with `spread` to each in turn, and consumes
     both banks' folders.
@@ -79,6 +106,7 @@ class PaymentHubs:
         spread: bool = False,
     ) -> None:
         self._payers, self._session = cycle(payers if spread else payers[:1]), session
+        self._payee, self._answers = payee, asyncio.Queue[str]()
         self._messages, self._prepared = messages, deque[str]()
         self._folders = {
             STATUS: [payer.folder / "out" for payer in payers],
@@ -116,6 +144,10 @@ class PaymentHubs:
         if channel == "folder":
             hand_in(next(self._payers).folder, f"{uetr}.xml", message)
             await files[STATUS]
+        elif channel == INSTANT:
+            status = self._expected[OFFER_STATUS, uetr] = asyncio.Future[None]()
+            await self._post_until_settled(make_instant(message))
+            await status
         else:
             async with self._request_slots:
                 await self._post_until_settled(message)
@@ -162,6 +194,17 @@ class PaymentHubs:
             f"such as the {kind} for {uetr}"
         )
 
+    async def accept_offers(self) -> None:
+        """Answer the offers that `consume_folders` finds, until cancelled."""
+        async with open_session(self._payee) as session:
+            while True:
+                uetrs = [await self._answers.get()]
+                while len(uetrs) < ANSWERS_MAX and not self._answers.empty():
+                    uetrs.append(self._answers.get_nowait())
+                url, answer = f"{self._payee.url}/v1/iso20022", build_acceptance(uetrs)
+                async with session.post(url, data=answer, raise_for_status=True) as response:
+                    await response.read()
+
     async def wait_for_all_files(self) -> None:
         """Wait until every payment also has a camt.054 at both banks."""
         await asyncio.gather(*self._expected.values())
@@ -169,9 +212,13 @@ class PaymentHubs:
     def _consume_files(self) -> bool:
         """Consume the files that are there now, and return whether one of them was expected."""
         expected_count = len(self._expected)
-        for kind, folders in self._folders.items():
+        offers = filter(Path.is_dir, [self._payee.folder / "offers"])
+        for kind, folders in (OFFER_STATUS, offers), *self._folders.items():
             for content in chain.from_iterable(map(take_files, folders)):
-                if kind == STATUS and not is_settled(content):
+                if kind == OFFER_STATUS and b"<TxSts>" not in content:
+                    self._answers.put_nowait(_UETR.findall(content)[0].decode())
+                    continue
+                if kind in (STATUS, OFFER_STATUS) and not is_settled(content):
                     continue
                 if match := _UETR.search(content):  # the entry for the payer's funding has none
                     uetr = match[1].decode()

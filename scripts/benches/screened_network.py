@@ -92,12 +92,15 @@ class BenchBank:
     fraud_port: int = 0
 
     @classmethod
-    def create(cls, network: LocalNetwork, name: str, database: str = "") -> "BenchBank":
+    def create(
+        cls, network: LocalNetwork, name: str, database: str = "", is_instant: bool = False
+    ) -> "BenchBank":
         """Write the bank's settings, and start its books service."""
         gateway = LocalGateway(network, name, books_template=network.folder / BANK_BOOKS / name)
         gateway.create_config(database)
         if hasattr(IsoConfig, "payment_id"):  # an earlier release may be the baseline
-            gateway.config.write_text('payment_id = "uetr"\n' + gateway.config.read_text())
+            settings = 'payment_id = "uetr"\n' + "instant = true\n" * is_instant
+            gateway.config.write_text(settings + gateway.config.read_text())
         bank = cls(gateway)
         bank.launch("books", "books", gateway.books)
         return bank

@@ -38,12 +38,13 @@ async def test_lost_declined_or_duplicated_payment_fails_the_run(tmp_path, statu
 
 
 @pytest.mark.timeout(300)
-def test_small_run_measures_both_channels(tmp_path):
+def test_small_run_measures_every_channel(tmp_path):
     arguments = "--payments 20 --in-flight 5 --creditors 5 --names 100 --seconds 1 --members 1"
+    arguments += " --channels folder http instant"
     options = end_to_end.parse_options([*arguments.split(), "--rate", "5", "--overload"])
     channels = end_to_end.measure_banks(tmp_path / "network", options)
     assert channels["http"]["overload"]["ratio"] > 0
-    assert list(channels) == ["folder", "http"]
+    assert list(channels) == ["folder", "http", "instant"]
     for run in channels.values():
         assert run["per_s"] > 0
         assert run["p99_ms"] >= run["p50_ms"] > 0
@@ -52,7 +53,7 @@ def test_small_run_measures_both_channels(tmp_path):
         assert run["batch_cpu_ms"]["bank-a gateway"] > 0
         run["ratio"] = 1
     result = {"channels": channels, "confidential": False, "production": False, "plain_per_s": 1}
-    assert len(end_to_end.build_table(result).columns) == 3
+    assert len(end_to_end.build_table(result).columns) == 4
 
 
 def test_no_name_or_identifier_of_the_workload_repeats(tmp_path):
