@@ -48,6 +48,22 @@ HUB_ALARMS: Final = (
         "A stored message or response is corrupt, or contradicts the ledger. See the log.",
     ),
     AlertRule(
+        "OffersUnanswered",
+        Severity.PAGE,
+        'increase(tallystick_iso_offers_total{outcome="unanswered"}[5m]) >= 3',
+        60,
+        "The payment hub behind {{ $labels.node }} is not answering offers",
+        "Instant payments to this bank are being rejected with AB05.",
+    ),
+    AlertRule(
+        "OfferUnapplied",
+        Severity.TICKET,
+        "increase(tallystick_iso_unapplied_offers_total[1h]) > 0",
+        0,
+        "{{ $labels.node }} received an instant payment late, or despite a refusal",
+        "The money is in the settlement account, and no customer has been credited.",
+    ),
+    AlertRule(
         "MessagesWait",
         Severity.TICKET,
         "tallystick_iso_oldest_seconds > 3600",

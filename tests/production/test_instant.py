@@ -1,5 +1,6 @@
 """Both hubs get the ledger's outcome of an instant payment, with every control on."""
 
+import re
 from itertools import permutations
 
 from localnet.network import BUSY_S, wait_until
@@ -21,6 +22,10 @@ def pay(payer, payee, amount="5.00", refusal="", **fields):
 def read_codes(payer, payee, order):
     statuses = payer.hub.wait_for_status(order), payee.hub.wait_for_offer_status(order)
     return " ".join(status.reason or status.code for status in statuses)
+
+
+def trace(bank, order):
+    return " ".join(bank.run("iso", "trace", order.uetr, f"--config={bank.iso_config}").split())
 
 
 def verify_proof(bank, order, file, *options):
@@ -53,6 +58,10 @@ def test_offer_settles_only_if_it_is_accepted_and_funded(production, tmp_path):
             assert "settled" in verify_proof(bank, settled, tmp_path / "proof")
         refused = by_codes["AC04 AC04"]
         assert "rejected" in verify_proof(payer, refused, tmp_path / "proof", "--rejection")
+    assert "Instant payment requested. Due by" in trace(payer, settled)
+    assert re.search("payment offered.*Offer accepted.*Settled", trace(payee, settled))
+    assert re.search("refused. Reason AC04.*ended with RJCT.?$", trace(payee, refused))
+    assert "did not answer in time" in trace(payee, by_codes["AB05 AB05"])
     expected = [balances[0] - 4_00, balances[1] + 4_00]
     assert [bank.fetch_balance_minor() for bank in production.banks] == expected
 

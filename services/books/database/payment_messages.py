@@ -102,8 +102,8 @@ class MessageProgress(NamedTuple):
     """When an incoming message was found clear under the lists in force."""
 
 
-class RecallEvent(NamedTuple):
-    """A recall of a payment (camt.056), or its answer. It has none of the message's free text."""
+class MessageEvent(NamedTuple):
+    """An offer or recall of a payment, or its answer. It has none of the message's free text."""
 
     time_ms: int
     title: str
@@ -142,10 +142,10 @@ class MessageSource(Protocol):
         """Return the progress of those payments that have a stored message."""
         ...
 
-    def read_recalls(
+    def read_events(
         self, connection: Connection, vault: Vault, bank: int, payment: MessageKey
-    ) -> Sequence[RecallEvent]:
-        """Return the recalls of a payment that has a `MessageProgress`, and their answers."""
+    ) -> Sequence[MessageEvent]:
+        """Return the offer and recalls of a payment that has a `MessageProgress`."""
         ...
 
     def read_limits(

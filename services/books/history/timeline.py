@@ -197,7 +197,7 @@ class _TimelineBuilder:
             *self._iter_reversals(),
         )
         if progress is not None:
-            steps = self._add_recalls(list(steps))
+            steps = self._add_events(list(steps))
         hits: Sequence[PaymentHit] = () if self._screening is None else self._screening.hits
         if self._is_officer and self._pending is not None and not hits:
             hits = list_payment_hits(snapshot, viewer, self._pending.digest, self._compliance)
@@ -206,11 +206,11 @@ class _TimelineBuilder:
         numbers.update(hit.case_number for hit in hits if hit.case_number is not None)
         return Timeline(latest, steps, self._find_wait(progress), hits, sorted(numbers))
 
-    def _add_recalls(self, steps: list[Step]) -> tuple[Step, ...]:
+    def _add_events(self, steps: list[Step]) -> tuple[Step, ...]:
         snapshot, bank = self._snapshot, self._viewer.staff_bank
         if snapshot.messages and snapshot.vault and bank is not None:
             key = build_message_key(self._latest)
-            for event in snapshot.messages.read_recalls(
+            for event in snapshot.messages.read_events(
                 snapshot.connection, snapshot.vault, bank, key
             ):
                 index = len(steps)

@@ -13,6 +13,7 @@ from tallystick.network.iso20022.status_writer import Status, parse_status
 from tallystick.network.iso20022.values import Account, Agent, Party
 from tallystick.services.books.database.payment_messages import (
     LimitUse,
+    MessageEvent,
     MessageKey,
     MessageMatch,
     MessageParty,
@@ -26,6 +27,7 @@ from tallystick.services.iso.messages.data_subjects import bank_identifier
 from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.iso.reports.message_lookup import StoredMessages, instructed_amount
 from tallystick.services.iso.reports.message_progress import read_message_progress
+from tallystick.services.iso.reports.offer_history import iter_offer_events
 from tallystick.services.iso.reports.recall_history import read_recalls
 from tallystick.services.iso.reports.report_entries import ReportedPayment
 from tallystick.services.iso.store import message_store
@@ -50,7 +52,12 @@ MATCHES_MAX: Final = 200
 class GatewayMessages:
     """Implements `MessageSource` on the gateway's tables."""
 
-    read_recalls = staticmethod(read_recalls)
+    def read_events(
+        self, connection: Connection, vault: Vault, bank: int, payment: MessageKey
+    ) -> Sequence[MessageEvent]:
+        """Return a payment's offer and recalls, and their answers."""
+        arguments = connection, vault, bank, payment
+        return [*iter_offer_events(*arguments), *read_recalls(*arguments)]
 
     def read_messages(
         self,

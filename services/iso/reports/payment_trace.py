@@ -17,6 +17,7 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history import timeline as timelines
 from tallystick.services.books.history.timeline import Step, Timeline
 from tallystick.services.iso.delivery.message_proofs import find_stored_messages
+from tallystick.services.iso.reports import offer_history
 from tallystick.services.iso.reports.message_source import GatewayMessages, read_rejections
 from tallystick.services.iso.store.interbank_store import Side, State
 from tallystick.services.iso.store.message_store import find_messages
@@ -71,7 +72,10 @@ def load_traces(snapshot: ReadSnapshot, vault: Vault, text: str, now_ms: int) ->
         step = Step(
             "received", row.acknowledgement.taken_ms, "Message received from the debtor's bank"
         )
-        traces.append(PaymentTrace(row.key.id, "incoming", [step], "settlement"))
+        events = offer_history.iter_incoming_events(connection, row)
+        steps = [step, *(Step("received", *event) for event in events)]
+        subject = None if steps[-1].title == offer_history.REJECTED_TITLE else "settlement"
+        traces.append(PaymentTrace(row.key.id, "incoming", steps, subject))
     return sorted(traces, key=lambda trace: (trace.steps[0].time_ms or 0, trace.id))
 
 

@@ -18,7 +18,7 @@ from tallystick.network.iso20022.values import (
     ResolvedPayment,
 )
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.books.database.payment_messages import MessageKey, RecallEvent
+from tallystick.services.books.database.payment_messages import MessageEvent, MessageKey
 from tallystick.services.iso.messages.message_ids import response_message_id
 from tallystick.services.iso.messages.transaction_ids import list_uetrs
 from tallystick.services.iso.store import interbank_store, message_store
@@ -47,8 +47,8 @@ _REASONS: Final = {
 
 def read_recalls(
     connection: Connection, vault: Vault, bank: int, payment: MessageKey
-) -> list[RecallEvent]:
-    """Implement `MessageSource.read_recalls`."""
+) -> list[MessageEvent]:
+    """Return a payment's recalls, and their answers."""
     is_outgoing = payment.payer_bank == bank
     prefix = b"" if is_outgoing else Key(Side.RECEIVED, payment.payer_bank or 0, b"").raw
     table = MESSAGES if is_outgoing else PASSED
@@ -63,7 +63,7 @@ def read_recalls(
             if notice is not None and notice.name.startswith("camt.056"):
                 for _, _, reason in _iter_mentions(read([notice.document])[0].content, payment):
                     time_ms = row.acknowledgement.taken_ms
-                    events.append(RecallEvent(time_ms, "Recalled by the debtor's bank", reason))
+                    events.append(MessageEvent(time_ms, "Recalled by the debtor's bank", reason))
     hub_query = select(MESSAGES).where(
         _is_about(MESSAGES, people),
         MESSAGES.c.name.startswith("camt.056" if is_outgoing else "camt.029"),
@@ -76,21 +76,21 @@ def read_recalls(
 
 def _iter_hub_events(
     connection: Connection, vault: Vault, row: Row[Any], payment: MessageKey
-) -> Iterator[RecallEvent]:
+) -> Iterator[MessageEvent]:
     (message,) = decrypt_messages(vault, [(row.people, row.sealed)])
     for number, mention, reason in _iter_mentions(message.content if message else None, payment):
         if isinstance(mention, ResolvedPayment):
             title = _ANSWERS.get(mention.status or "", "Recall acknowledged")
-            yield RecallEvent(row.came_ms, f"{title} by your payment hub", reason)
+            yield MessageEvent(row.came_ms, f"{title} by your payment hub", reason)
             continue
         is_final = ANSWERS.c.id == response_message_id(row.key, f"{number} True")
         answer = connection.execute(
             select(ANSWERS.c.status, ANSWERS.c.made_ms).where(is_final)
         ).first()
         detail = reason if answer else f"{reason} No final answer yet.".strip()
-        yield RecallEvent(row.came_ms, "Recalled by your payment hub", detail)
+        yield MessageEvent(row.came_ms, "Recalled by your payment hub", detail)
         if answer:
-            yield RecallEvent(answer.made_ms, _ANSWERS[answer.status])
+            yield MessageEvent(answer.made_ms, _ANSWERS[answer.status])
 
 
 def _iter_mentions(

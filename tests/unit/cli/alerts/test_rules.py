@@ -164,6 +164,8 @@ TRIGGERS = {
         "0+11x30",
     ),
     "GatewayRecordDamaged": ("tallystick_iso_damaged_records_total{}", "0+1x30"),
+    "OffersUnanswered": ('tallystick_iso_offers_total{outcome="unanswered"}', "0+3x30"),
+    "OfferUnapplied": ("tallystick_iso_unapplied_offers_total{}", "0+1x30"),
     "MessagesWait": ("tallystick_iso_oldest_seconds{}", "3601"),
     "ExpiresIn90Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(89 * DAY_S)),
     "ExpiresIn30Days": ('tallystick_expires_seconds{kind="token",name="books"}', str(29 * DAY_S)),
