@@ -84,6 +84,7 @@ class KubernetesExport:
         for server, ports in self._ports.items():
             checksum = sha256(repr(sorted(self.secrets[server].files.items())).encode())
             self.values[server] |= {"ports": ports, "checksum": checksum.hexdigest()}
+        self.values[GATEWAY]["service"] = {"sessionAffinity": "ClientIP"}  # keeps batches whole
 
     def _create_secret(self, name: str) -> PodSecret:
         urls = {

@@ -45,12 +45,14 @@ defaults
   mode tcp
   timeout connect 1s
   timeout check 1s
+  option redispatch 1
   timeout client 1h
   timeout server 1h
 """
 _RELAY: Final = "  retries 0\n  server target {}\n"
 """With retries, a stopped server's port would hang for seconds instead of refusing connections."""
 _CHECK: Final = "check check-ssl verify none inter 1s fall 1 rise 1"
+_GATEWAY_ROLES: Final = {"a": "inter 750ms", "b": "backup fall 3"}
 
 
 @dataclass(slots=True)
@@ -186,7 +188,8 @@ class RedundantBank(ProductionBank):
         for instance in self.instances:
             for port in ports:
                 address = f"{HOST}:{instance.get_relay_port(port)}"
-                routes[port] += f"  server {instance.name} {address} {_CHECK}\n"
+                role = _GATEWAY_ROLES[instance.name] if port == self.gateway_port else ""
+                routes[port] += f"  server {instance.name} {address} {_CHECK} {role}\n"
             instance.start()
         self._start_proxy("balancer", routes)
 

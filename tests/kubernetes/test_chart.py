@@ -229,6 +229,9 @@ def test_rendered_objects_keep_peers_reachable_and_the_fraud_service_private(ban
         (container,) = deployment["template"]["spec"]["containers"]
         assert deployment["replicas"] == 2
         assert container["readinessProbe"]["httpGet"]["path"] == "/readyz?scope=instance"
+        affinity = specs["Service", f"alpha-{name}"].get("sessionAffinity")
+        expected = ("ClientIP", 1) if name == "gateway" else (None, 2)
+        assert (affinity, container["readinessProbe"]["failureThreshold"]) == expected
         assert {"name": "OTEL_TRACES_SAMPLER_ARG", "value": "0.01"} in container["env"]
     assert "ingress" not in specs["NetworkPolicy", "alpha-default"]
     assert ("NetworkPolicy", "alpha-fraud") not in specs

@@ -33,7 +33,7 @@ node:
   resources:
     requests: {cpu: "1", memory: 1Gi}
     limits: {memory: 2560Mi}
-  service: {type: ClusterIP}  # also annotations, loadBalancerClass, loadBalancerSourceRanges, externalTrafficPolicy
+  service: {type: ClusterIP}  # also annotations, sessionAffinity, loadBalancerClass, loadBalancerSourceRanges, externalTrafficPolicy
   allowFrom: &anywhere  # network policy peers, besides this bank's pods
     - ipBlock: {cidr: 0.0.0.0/0}
     - ipBlock: {cidr: "::/0"}

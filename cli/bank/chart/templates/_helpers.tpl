@@ -49,9 +49,11 @@ livenessProbe:
   failureThreshold: 6
 readinessProbe:
   httpGet: {path: {{ .readinessPath | quote }}, port: api, scheme: {{ $scheme }}}
-  periodSeconds: 2
-  timeoutSeconds: 5
-  failureThreshold: 2
+  {{- /* With affinity, a client's retries reach another pod only once this one is unready. */}}
+  {{- $hasAffinity := eq (get (.values.service | default dict) "sessionAffinity") "ClientIP" }}
+  periodSeconds: {{ ternary 1 2 $hasAffinity }}
+  timeoutSeconds: {{ ternary 2 5 $hasAffinity }}
+  failureThreshold: {{ ternary 1 2 $hasAffinity }}
 {{- end }}
 
 {{/*
