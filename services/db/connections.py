@@ -58,8 +58,8 @@ READER_CACHE_KB_MAX: Final = 2_000
 """A reader's page cache is an eighth of the writer's, up to this size. Every commit empties it."""
 CACHE_KB_PER_STATEMENT: Final = 512
 """Scales each connection's statement cache with the page cache. `CACHE_KB` gives 128 statements."""
-CACHED_STATEMENTS_MIN: Final = 32
-"""Enough for one batch's statements. One with a long list of keys takes about 100 kB."""
+CACHED_STATEMENTS_MIN: Final = 64
+"""Enough for a batch and the loops that it wakes. One with a long list of keys takes 100 kB."""
 LOG_BYTES_MAX: Final = 64 * 1024 * 1024
 """Size of the SQLite write-ahead log above which the writer waits for readers and truncates it."""
 LOG_WAIT_MS: Final = 1_000

@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from sqlalchemy import Connection, Engine, create_engine, insert, inspect, select, text
 from sqlalchemy.engine import URL
-from sqlalchemy.util.concurrency import await_only, in_greenlet
+from sqlalchemy.util.concurrency import await_only, greenlet_spawn, in_greenlet
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.db.engines import create_postgres_engine, create_sqlite_engine
@@ -274,7 +274,8 @@ class PostgresKeyDatabase:
         self._run_transaction(KEYS.create_all)
 
     def read(self, work: Callable[[Connection], T]) -> T:
-        return self._run_transaction(work)
+        # Under READ COMMITTED, BEGIN and COMMIT would only add two round trips.
+        return self._run_transaction(work, "AUTOCOMMIT")
 
     def write(self, work: Callable[[Connection], T]) -> T:
         def run_exclusively(connection: Connection) -> T:
@@ -333,13 +334,13 @@ class PostgresKeyDatabase:
     def _run_transaction(
         self, work: Callable[[Connection], T], isolation: str = "READ COMMITTED"
     ) -> T:
-        async def run() -> T:
-            async with self._engine.connect() as connection:
-                await connection.execution_options(isolation_level=isolation)
-                self._busy.add(driver := (await connection.get_raw_connection()).driver_connection)
+        def run() -> T:
+            with self._engine.sync_engine.connect() as connection:
+                connection.execution_options(isolation_level=isolation)
+                self._busy.add(driver := connection.connection.driver_connection)
                 try:
-                    async with connection.begin():
-                        return await connection.run_sync(work)
+                    with connection.begin():
+                        return work(connection)
                 finally:
                     self._busy.discard(driver)
 
@@ -347,7 +348,7 @@ class PostgresKeyDatabase:
             with self._closing_lock:
                 if self._is_closed:
                     raise OperationalError(f"{self._label} has been closed")
-                future = asyncio.run_coroutine_threadsafe(run(), self._loop)
+                future = asyncio.run_coroutine_threadsafe(greenlet_spawn(run), self._loop)
             if in_greenlet():  # called in another database's transaction; do not block its loop
                 return await_only(asyncio.shield(asyncio.wrap_future(future)))
             return future.result()

@@ -119,20 +119,33 @@ KEY_LIST: Final[BindParameter[Any]] = bindparam("keys", expanding=True)
 _KEYS: Final = select(PEOPLE.c.id, PEOPLE.c.key).where(PEOPLE.c.id.in_(KEY_LIST))
 _NAMES: Final = select(NAMES.c.person, NAMES.c.token).where(NAMES.c.person.in_(KEY_LIST))
 _OWNERS: Final = (
-    select(MARKS.c.token, PEOPLE.c.id, PEOPLE.c.one)
-    .join(PEOPLE, PEOPLE.c.id == MARKS.c.person)
+    select(MARKS.c.token, PEOPLE.c.id, PEOPLE.c.one, PEOPLE.c.key, NAMES.c.token)
+    .join_from(MARKS, PEOPLE, PEOPLE.c.id == MARKS.c.person)
+    .outerjoin(NAMES, NAMES.c.person == PEOPLE.c.id)
     .where(MARKS.c.token.in_(KEY_LIST))
 )
+_LINKED: Final = PEOPLE.alias("linked")
+LINKED_IDENTIFIERS: Final = (
+    select(PEOPLE.c.id, _LINKED.c.id, MARKS.c.sealed)
+    .join_from(PEOPLE, _LINKED, _LINKED.c.one == PEOPLE.c.one)
+    .outerjoin(MARKS, MARKS.c.person == _LINKED.c.id)
+    .where(PEOPLE.c.id.in_(KEY_LIST))
+)
+"""Pairs each given id with all ids of its person, and their encrypted identifiers."""
 
 
-class _Owner(NamedTuple):
+class Owner(NamedTuple):
+    """The id that a unique identifier belongs to."""
+
     id: bytes
     group: bytes
+    key: bytes
+    name_tokens: set[bytes]
 
 
-def find_person_ids(
+def find_owners(
     connection: Connection, cipher: IdentifierCipher, mark_sets: Sequence[Sequence[str]]
-) -> list[bytes | None]:
+) -> list[Owner | None]:
     """Look up the person for each set of identifiers, such as a name and an IBAN. Return their id,
     or None if the set is not yet fully recorded as one person.
 
@@ -142,32 +155,18 @@ def find_person_ids(
     owners = _fetch_owners(
         connection, cipher, {identifier for own_marks in unique_sets for identifier in own_marks}
     )
-    ids: list[bytes | None] = []
-    for own_marks in unique_sets:
-        groups = {
-            owners[identifier].group if identifier in owners else None for identifier in own_marks
-        }
-        ids.append(owners[own_marks[0]].id if len(groups) == 1 and None not in groups else None)
-    names = [
-        {
-            (person_id, identifier)
-            for identifier in marks
-            if person_id is not None and identifier not in own_marks
-        }
-        for person_id, marks, own_marks in zip(ids, mark_sets, unique_sets, strict=True)
-    ]
-    missing_names = _find_missing_names(
-        connection, cipher, {pair for name_pairs in names for pair in name_pairs}
-    )
-    return [
-        None if name_pairs & missing_names else person_id
-        for person_id, name_pairs in zip(ids, names, strict=True)
-    ]
+    results: list[Owner | None] = []
+    for marks, own_marks in zip(mark_sets, unique_sets, strict=True):
+        groups = {owners[mark].group if mark in owners else None for mark in own_marks}
+        owner = owners.get(own_marks[0]) if len(groups) == 1 else None
+        tokens = (cipher.token(mark) for mark in marks if mark not in own_marks)
+        results.append(owner if owner and owner.name_tokens.issuperset(tokens) else None)
+    return results
 
 
 def register_people(
     connection: Connection, cipher: IdentifierCipher, mark_sets: Sequence[Sequence[str]]
-) -> list[bytes]:
+) -> list[Owner]:
     """Record that each set of identifiers belongs to one person, and return that person's id. Keys
     are created for new identifiers, and existing people are merged as needed.
     """
@@ -184,28 +183,29 @@ def register_people(
             _flush_rows(connection, person_rows, PEOPLE)
             connection.execute(update(PEOPLE).where(PEOPLE.c.one.in_(groups)).values(one=groups[0]))
             owners = {
-                identifier: _Owner(previous.id, groups[0]) if previous.group in groups else previous
+                identifier: previous._replace(group=groups[0])
+                if previous.group in groups
+                else previous
                 for identifier, previous in owners.items()
             }
         for identifier in own_marks:
             if identifier not in owners:
-                person_id = urandom(ID_BYTES)
+                person_id, key = urandom(ID_BYTES), urandom(KEY_BYTES)
                 groups = groups or [person_id]
-                owners[identifier] = _Owner(person_id, groups[0])
-                person_rows.append({"id": person_id, "one": groups[0], "key": urandom(KEY_BYTES)})
+                owners[identifier] = Owner(person_id, groups[0], key, set())
+                person_rows.append({"id": person_id, "one": groups[0], "key": key})
                 mark_rows.append(build_identifier_row(cipher, identifier, person_id))
     _flush_rows(connection, person_rows, PEOPLE)
     _flush_rows(connection, mark_rows, MARKS)
-    ids = [owners[own_marks[0]].id for own_marks in unique_sets]
-    resolved = zip(ids, mark_sets, unique_sets, strict=True)
+    results = [owners[own_marks[0]] for own_marks in unique_sets]
     names = {
-        (person_id, identifier)
-        for person_id, marks, own_marks in resolved
-        for identifier in marks
-        if identifier not in own_marks
+        (owner.id, mark)
+        for owner, marks, own_marks in zip(results, mark_sets, unique_sets, strict=True)
+        for mark in marks
+        if mark not in own_marks and cipher.token(mark) not in owner.name_tokens
     }
-    add_names(connection, cipher, names)
-    return ids
+    _flush_rows(connection, [build_name_row(cipher, mark, id_) for id_, mark in names], NAMES)
+    return results
 
 
 def select_unique_identifiers(marks: Sequence[str]) -> list[str]:
@@ -432,13 +432,15 @@ def set_legal_hold(
 
 def _fetch_owners(
     connection: Connection, cipher: IdentifierCipher, marks: Iterable[str]
-) -> dict[str, _Owner]:
+) -> dict[str, Owner]:
     by_token = {cipher.token(identifier): identifier for identifier in marks}
-    return {
-        by_token[token]: _Owner(person, group)
-        for batch in batched(by_token)
-        for token, person, group in connection.execute(_OWNERS, {"keys": batch}).all()
-    }
+    owners: dict[str, Owner] = {}
+    for batch in batched(by_token):
+        for token, person, group, key, name in connection.execute(_OWNERS, {"keys": batch}).all():
+            owner = owners.setdefault(by_token[token], Owner(person, group, key, set()))
+            if name is not None:
+                owner.name_tokens.add(name)
+    return owners
 
 
 def _find_missing_names(

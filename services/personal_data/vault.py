@@ -185,12 +185,15 @@ class Vault:
         """
         cipher = self.cipher_for_identifiers
         distinct = list(dict.fromkeys(map(tuple, mark_sets)))
-        existing_ids = self.keys.read(lambda keys: persons.find_person_ids(keys, cipher, distinct))
-        ids = {marks: id_ for marks, id_ in zip(distinct, existing_ids, strict=True) if id_}
-        if new_sets := [marks for marks in distinct if marks not in ids]:
-            new_ids = self.keys.write(lambda keys: persons.register_people(keys, cipher, new_sets))
-            ids.update(zip(new_sets, new_ids, strict=True))
-        return [PersonId(ids[tuple(marks)]) for marks in mark_sets]
+        cache = self._get_cache()  # before the read, so that no key outlives `KEY_CACHE_S`
+        found = self.keys.read(lambda keys: persons.find_owners(keys, cipher, distinct))
+        owners = {marks: owner for marks, owner in zip(distinct, found, strict=True) if owner}
+        if new_sets := [marks for marks in distinct if marks not in owners]:
+            created = self.keys.write(lambda keys: persons.register_people(keys, cipher, new_sets))
+            owners.update(zip(new_sets, created, strict=True))
+        if len(cache.keys) + len(owners) <= KEY_CACHE_MAX:
+            cache.keys.update({owner.id: owner.key for owner in owners.values()})
+        return [PersonId(owners[tuple(marks)].id) for marks in mark_sets]
 
     def filter_not_erased(self, people: Iterable[PersonId]) -> set[PersonId]:
         """Return those of these people who have not been erased."""
@@ -226,10 +229,10 @@ class Vault:
 
         def read_matches(connection: Connection) -> list[PersonId]:
             if text.startswith(NAME):
-                by_name = persons.find_person_ids(
+                by_name = persons.find_owners(
                     connection, cipher, [[name_identifier(text.removeprefix(NAME))]]
                 )
-                return [PersonId(id_) for id_ in by_name if id_ is not None]
+                return [PersonId(owner.id) for owner in by_name if owner]
             marks = [text] if text.startswith(USER) else identifiers_for_query(text)
             matches = {
                 id_
@@ -267,26 +270,20 @@ class Vault:
     def find_own_ids(self, marks: Iterable[str]) -> list[bytes]:
         """Return the id of each of these unique identifiers that is known, in order."""
         cipher, mark_sets = self.cipher_for_identifiers, [[mark] for mark in marks]
-        ids = self.keys.read(lambda keys: persons.find_person_ids(keys, cipher, mark_sets))
-        return list(filter(None, ids))
+        owners = self.keys.read(lambda keys: persons.find_owners(keys, cipher, mark_sets))
+        return [owner.id for owner in owners if owner]
 
     def find_linked_ids(self, people: Collection[bytes]) -> dict[bytes, set[bytes]]:
         """Return all ids and ledger accounts of each of these people, by the given id."""
-        cipher, own, other = self.cipher_for_identifiers, persons.PEOPLE, persons.PEOPLE.alias()
-        query = select(own.c.id, other.c.id).join_from(own, other, other.c.one == own.c.one)
+        cipher, query = self.cipher_for_identifiers, persons.LINKED_IDENTIFIERS
 
         def read(connection: Connection) -> dict[bytes, set[bytes]]:
             linked = {person: {person} for person in people}
             for batch in persons.batched(people):
-                pairs = connection.execute(query.where(own.c.id.in_(batch))).all()
-                marks = persons.fetch_identifiers_by_person(
-                    connection, cipher, {row[1] for row in pairs}
-                )
-                accounts = {id_: mark for id_, mark in marks if mark.startswith(ACCOUNT)}
-                for person, id_ in pairs:
+                for person, id_, sealed in connection.execute(query, {"keys": batch}).all():
                     linked[person].add(id_)
-                    if id_ in accounts:
-                        linked[person].add(bytes.fromhex(accounts[id_].removeprefix(ACCOUNT)))
+                    if sealed is not None and (mark := cipher.decrypt(sealed)).startswith(ACCOUNT):
+                        linked[person].add(bytes.fromhex(mark.removeprefix(ACCOUNT)))
             return linked
 
         return self.keys.read(read)

@@ -60,6 +60,11 @@ def _select_block_time(blocks: Table, gaps: Table | None) -> Select[Any]:
     return select(blocks.c.time_ms, has_gaps).where(blocks.c.height == bindparam("at"))
 
 
+@lru_cache(maxsize=4)
+def _select_banks(banks: Table) -> Select[*tuple[Any, ...]]:
+    return select(*banks.c["number", "name", "flags"])
+
+
 @dataclass(frozen=True, slots=True)
 class ReadSnapshot:
     """A consistent, read-only snapshot of the books database at one block height."""
@@ -97,8 +102,7 @@ class ReadSnapshot:
     def banks(self) -> Banks:
         """Every indexed bank, including those of other shards, with its latest flags."""
         if not self._loaded_banks:
-            table = self.tables.banks.c
-            query = select(table.number, table.name, table.flags)
+            query = _select_banks(self.tables.banks)
             # Tables of an earlier format have no flags, and no admitted banks.
             rows = self.connection.execute(query) if self.is_current_format else ()
             self._loaded_banks.append(Banks.of(self.genesis, (BankSummary(*row) for row in rows)))

@@ -10,10 +10,11 @@ business day has no blocks.
 
 from dataclasses import dataclass
 from datetime import date, timedelta
+from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from zoneinfo import ZoneInfo
 
-from sqlalchemy import select
+from sqlalchemy import Executable, Table, select
 
 from tallystick.network.proofs.business_calendar import CalendarRecord
 from tallystick.network.wire.date_periods import midnight_ms
@@ -64,9 +65,13 @@ def load_current_calendar(snapshot: ReadSnapshot, asset: str) -> CalendarRecord:
 
 def find_assets_with_calendar(snapshot: ReadSnapshot) -> frozenset[str]:
     """Return the codes of the assets that have, or ever had, business days."""
-    assets, days = snapshot.tables.assets.c, snapshot.tables.queues.days.c
-    has_days = select(days.asset).where(days.asset == assets.code).exists()
-    return frozenset(snapshot.connection.scalars(select(assets.code).where(has_days)))
+    query = _select_assets_with_days(snapshot.tables.assets, snapshot.tables.queues.days)
+    return frozenset(snapshot.connection.scalars(query))
+
+
+@lru_cache(maxsize=4)
+def _select_assets_with_days(assets: Table, days: Table) -> Executable:
+    return select(assets.c.code).where(select(days.c.asset).filter_by(asset=assets.c.code).exists())
 
 
 def business_days(snapshot: ReadSnapshot, asset: str, begin: date, end: date) -> list[BusinessDay]:

@@ -12,6 +12,7 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.shard_access import require_bank
 from tallystick.services.books.database.view_models import AsOf, Asset, Party
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.db.statements import read_rows
 
 UNKNOWN_ACCOUNT_NUMBER: Final = -1
 """Internal number for an account that is not in the tables."""
@@ -35,15 +36,8 @@ def bank_name(snapshot: ReadSnapshot, participant: int | None) -> str:
 
 def parties_by_number(snapshot: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, Party]:
     """Return the account and bank for each internal account number, skipping None."""
-    accounts = snapshot.tables.accounts.c
-    distinct_numbers = {number for number in numbers if number is not None}
-    if not distinct_numbers:
-        return {}
-    rows = snapshot.connection.execute(
-        select(accounts.number, accounts.account, accounts.participant).where(
-            accounts.number.in_(sorted(distinct_numbers))
-        )
-    )
+    columns = "number", "account", "participant"
+    rows = read_rows(snapshot.connection, snapshot.tables.accounts, columns, set(numbers) - {None})
     return {
         number: Party(account, participant, bank_name(snapshot, participant))
         for number, account, participant in rows
@@ -54,33 +48,21 @@ def load_parties_by_account(
     snapshot: ReadSnapshot, account_ids: Iterable[bytes]
 ) -> Mapping[bytes, Party]:
     """Return the account and bank for each account id that is in the tables."""
-    accounts = snapshot.tables.accounts.c
-    rows = snapshot.connection.execute(
-        select(accounts.account, accounts.participant).where(accounts.account.in_(set(account_ids)))
-    )
+    columns = "account", "participant"
+    rows = read_rows(snapshot.connection, snapshot.tables.accounts, columns, set(account_ids))
     return {account: Party(account, bank, bank_name(snapshot, bank)) for account, bank in rows}
 
 
 def assets_by_number(snapshot: ReadSnapshot, numbers: Iterable[int | None]) -> Mapping[int, Asset]:
     """Return the asset for each internal asset number, skipping None."""
-    table = snapshot.tables.assets.c
-    distinct_numbers = {number for number in numbers if number is not None}
-    if not distinct_numbers:
-        return {}
-    rows = snapshot.connection.execute(
-        select(table.number, table.code, table.exponent).where(
-            table.number.in_(sorted(distinct_numbers))
-        )
-    )
+    columns = "number", "code", "exponent"
+    rows = read_rows(snapshot.connection, snapshot.tables.assets, columns, set(numbers) - {None})
     return {number: Asset(code, exponent or 0) for number, code, exponent in rows}
 
 
 def load_assets_by_code(snapshot: ReadSnapshot, codes: Iterable[str]) -> Mapping[str, Asset]:
     """Return the asset for each code that is in the tables."""
-    table = snapshot.tables.assets.c
-    rows = snapshot.connection.execute(
-        select(table.code, table.exponent).where(table.code.in_(set(codes)))
-    )
+    rows = read_rows(snapshot.connection, snapshot.tables.assets, ("code", "exponent"), set(codes))
     return {code: Asset(code, exponent or 0) for code, exponent in rows}
 
 

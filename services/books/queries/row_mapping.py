@@ -48,6 +48,7 @@ from tallystick.services.books.queries.message_details import (
 from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
 from tallystick.services.books.queries.payee_names import attach_payee_names
 from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
+from tallystick.services.db.statements import read_rows
 from tallystick.wallet.core.bank_changes import BankDecline
 
 
@@ -183,15 +184,11 @@ def _count_legs(snapshot: ReadSnapshot, rows: Sequence[AnyRow]) -> Counter[tuple
 
     A filter may have left some of those legs out of `rows`.
     """
-    positions = sorted({row.position for row in rows if row.kind == INSTRUCTION})
-    if not positions:
-        return Counter()
-    payments = snapshot.tables.payments.c
-    legs = select(*payments["position", "payer", "payee"]).where(payments.position.in_(positions))
+    positions = {row.position for row in rows if row.kind == INSTRUCTION}
+    columns = "position", "payer", "payee"
+    legs = read_rows(snapshot.connection, snapshot.tables.payments, columns, positions)
     return Counter(
-        (position, account)
-        for position, payer, payee in snapshot.connection.execute(legs)
-        for account in {payer, payee}
+        (position, account) for position, payer, payee in legs for account in {payer, payee}
     )
 
 

@@ -15,6 +15,7 @@ from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.db.connections import Database
+from tallystick.services.db.statements import read_rows
 from tallystick.services.iso.delivery.root_keys import RootKeySource
 from tallystick.services.iso.interbank.gateway_descriptor import (
     CARD,
@@ -91,10 +92,8 @@ class DescriptorStore:
 
 
 def _read_descriptor(connection: Connection, bank: int) -> tuple[GatewayDescriptor, str] | None:
-    row = connection.execute(
-        select(HUB_CARDS.c.card, HUB_CARDS.c.url).where(HUB_CARDS.c.bank == bank)
-    ).one_or_none()
-    return None if row is None else (CARD.decode(row.card), row.url)
+    rows = read_rows(connection, HUB_CARDS, ("bank", "card", "url"), [bank])
+    return (CARD.decode(rows[0].card), rows[0].url) if rows else None
 
 
 def _store_descriptor(connection: Connection, card: GatewayDescriptor, approve_url: bool) -> None:

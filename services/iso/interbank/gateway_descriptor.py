@@ -8,6 +8,7 @@ ledger (`root_keys`), so a descriptor signed by replaced keys is no longer valid
 
 import re
 from collections.abc import Collection
+from functools import lru_cache
 from typing import Annotated, Final, Literal
 
 from msgspec import Meta, Struct, structs
@@ -57,6 +58,8 @@ class GatewayDescriptor(Struct, array_like=True, frozen=True, forbid_unknown_fie
         return _FINGERPRINT.hash(CARD.encode(structs.replace(self, signatures=())))
 
 
+_verify_signature: Final = lru_cache(maxsize=1_024)(verify_spend_signature)
+"""Every envelope repeats its descriptor's signatures."""
 CARD: Final = Codec(GatewayDescriptor, bounds.CARD_BYTES_MAX)
 _FINGERPRINT: Final = Tag(b"tallystick/hub-card")
 _URL: Final = re.compile(r"https://(\[[0-9a-fA-F:.]+\]|[a-zA-Z0-9.-]+):(?P<port>[0-9]{1,5})")
@@ -121,7 +124,7 @@ def find_descriptor_signers(
         key
         for key in keys
         for signature in card.signatures
-        if verify_spend_signature(key, digest, signature)
+        if _verify_signature(key, digest, signature)
     }
 
 

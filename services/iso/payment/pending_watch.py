@@ -7,15 +7,15 @@ it (`worker.HELD_RECHECK_MS_MAX`).
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
-from sqlalchemy import select
+from sqlalchemy import Executable, Table, bindparam, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.queries.name_lookup import lookup_account_number
 from tallystick.services.db.changes import Topic
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.tables import State
@@ -61,18 +61,21 @@ class PendingWatch:
         newest_position = last_block_position(snapshot.as_of.height)
         if self._position is None or newest_position <= self._position:
             return [], newest_position
-        waits, payments = snapshot.tables.waits.c, snapshot.tables.payments.c
-        rows = snapshot.connection.execute(
-            select(payments.id, waits.ended)
-            .join_from(
-                snapshot.tables.waits, snapshot.tables.payments, payments.position == waits.position
-            )
-            .where(
-                waits.payer == lookup_account_number(snapshot, self.account),
-                waits.ended.between(self._position + 1, newest_position),
-            )
-            .order_by(waits.ended)
-            .limit(ENDED_MAX)
-        ).all()
+        tables = snapshot.tables
+        query = _select_ended(tables.waits, tables.payments, tables.accounts)
+        values = {"account": self.account, "first": self._position + 1, "last": newest_position}
+        rows = snapshot.connection.execute(query, values | {"count": ENDED_MAX}).all()
         next_position = rows[-1].ended if len(rows) == ENDED_MAX else newest_position
         return [row.id for row in rows], next_position
+
+
+@lru_cache(maxsize=2)
+def _select_ended(waits: Table, payments: Table, accounts: Table) -> Executable:
+    payer = select(accounts.c.number).filter_by(account=bindparam("account")).scalar_subquery()
+    return (
+        select(payments.c.id, waits.c.ended)
+        .join_from(waits, payments, payments.c.position == waits.c.position)
+        .where(waits.c.payer == payer, waits.c.ended.between(bindparam("first"), bindparam("last")))
+        .order_by(waits.c.ended)
+        .limit(bindparam("count"))
+    )

@@ -11,7 +11,7 @@ from datetime import date, datetime
 from typing import Final, NamedTuple, Protocol
 from zoneinfo import ZoneInfo
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection
 
 from tallystick.network.iso20022.camt_writer import Entry
 from tallystick.network.iso20022.entry_details import Details, extract_details
@@ -31,6 +31,7 @@ from tallystick.services.books.queries.business_dates import (
     get_business_date,
 )
 from tallystick.services.books.queries.name_lookup import bank_name, lookup_account_bank
+from tallystick.services.db.statements import read_rows
 from tallystick.services.iso.reports.account_ids import short_account_number
 from tallystick.services.iso.reports.blocked_funds import find_seized_payment
 from tallystick.services.iso.reports.booked_balances import booked_balance_change_minor
@@ -161,12 +162,8 @@ def read_report_account_details(
     The IBAN or the bank's own account number is preferred, otherwise a short number such as `2-17`
     is used. The 40-digit hex account id is given as the alias.
     """
-    table = snapshot.tables.accounts.c
-    rows = snapshot.connection.execute(
-        select(table.account, table.participant, table.serial).where(
-            table.account.in_(set(account_ids))
-        )
-    )
+    columns = "account", "participant", "serial"
+    rows = read_rows(snapshot.connection, snapshot.tables.accounts, columns, set(account_ids))
     account_numbers = data_source.accounts(snapshot.connection, account_ids)
     sides = {}
     for account, participant, serial in rows:

@@ -228,11 +228,8 @@ def read_due_messages(
 
     `count` limits the result, and `busy` lists the numbers of the messages to skip.
     """
-    query = select(*_COLUMNS).where(
-        MESSAGES.c.due_ms <= now_ms, MESSAGES.c.number.not_in(list_row_numbers(busy))
-    )
-    rows = connection.execute(query.order_by(MESSAGES.c.due_ms, MESSAGES.c.number).limit(count))
-    return [_to_message_row(row) for row in rows]
+    values = {"due_ms": now_ms, "count": count, "busy": list_row_numbers(busy)}
+    return list(map(_to_message_row, connection.execute(_DUE, values)))
 
 
 def claim_due_messages(
@@ -250,14 +247,8 @@ def claim_due_messages(
     There are none if the store belongs to another `account` by now, because the ledger detects
     duplicates only within one account.
     """
-    is_due = (MESSAGES.c.due_ms <= due_ms) | MESSAGES.c.number.in_(list_row_numbers(reserved))
-    query = select(*_COLUMNS).where(is_due, MESSAGES.c.due_ms.is_not(None))
-    query = query.where(
-        MESSAGES.c.number.not_in(list_row_numbers(busy)),
-        exists().where(GATEWAY.c.account == account),
-    )
-    query = query.order_by(MESSAGES.c.due_ms, MESSAGES.c.number).limit(count)
-    locked = connection.execute(query.with_for_update(skip_locked=True, of=MESSAGES))
+    values = {"due_ms": due_ms, "count": count, "busy": list_row_numbers(busy), "account": account}
+    locked = connection.execute(_CLAIMABLE, values | {"numbers": list_row_numbers(reserved)})
     rows = sorted(map(_to_message_row, locked), key=lambda row: row.number)
     _schedule_locked(connection, [row.number for row in rows], until_ms)
     return rows
@@ -484,6 +475,19 @@ _COLUMNS: Final = [
 _HAS_KEY: Final = MESSAGES.c.key.in_(bindparam("keys", expanding=True))
 _HAS_NUMBER: Final = MESSAGES.c.number.in_(bindparam("numbers", expanding=True))
 _BY_KEYS: Final = select(*_COLUMNS).where(_HAS_KEY)
+_IS_DUE: Final = MESSAGES.c.due_ms <= bindparam("due_ms")
+_OLDEST: Final = (
+    select(*_COLUMNS)
+    .where(MESSAGES.c.number.not_in(bindparam("busy", expanding=True)))
+    .order_by(MESSAGES.c.due_ms, MESSAGES.c.number)
+    .limit(bindparam("count"))
+)
+_DUE: Final = _OLDEST.where(_IS_DUE)
+_CLAIMABLE: Final = (
+    _OLDEST.where(_IS_DUE | _HAS_NUMBER, MESSAGES.c.due_ms.is_not(None))
+    .where(exists().where(GATEWAY.c.account == bindparam("account")))
+    .with_for_update(skip_locked=True, of=MESSAGES)
+)
 _IDENTITIES: Final = select(MESSAGES.c.number, MESSAGES.c.file)
 _NUMBERS: Final = _IDENTITIES.add_columns(MESSAGES.c.key).where(_HAS_KEY)
 _LOCK: Final = _IDENTITIES.order_by(MESSAGES.c.number).with_for_update(of=MESSAGES)

@@ -232,8 +232,8 @@ def delete_expired_requests(connection: Connection, now_ms: int) -> None:
 def delete_requests(connection: Connection, keys: Sequence[bytes]) -> None:
     """Delete requests and their links to data subjects."""
     for batch in batched(keys):
-        connection.execute(_DELETE, {"keys": batch})
-    unlink_records(connection, KIND, keys)
+        if connection.execute(_DELETE, {"keys": batch}).rowcount:
+            unlink_records(connection, KIND, batch)
 
 
 def erase_requests(connection: Connection, keys: Sequence[bytes]) -> None:

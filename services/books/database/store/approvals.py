@@ -34,7 +34,7 @@ from tallystick.services.books.database.store.encryption import (
 from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.db.changes import Topic, announce, change_rows
-from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.personal_data.person_keys import KEY_LIST, batched
 from tallystick.services.personal_data.tables import link_records, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -42,6 +42,9 @@ KIND: Final = "approval"
 """The record kind of the links between approvals and the data subjects of their messages."""
 GATEWAY_AUTHOR: Final = "gateway"
 """The author of the steps that the ISO 20022 gateway takes. It is not a pseudonym."""
+_BY_IDS: Final = select(APPROVALS).where(
+    APPROVALS.c.account == bindparam("account"), APPROVALS.c.id.in_(KEY_LIST)
+)
 
 
 class StepAction(StrEnum):
@@ -263,11 +266,10 @@ def load_approvals_by_id(
     connection: Connection, vault: Vault, account: bytes, ids: Iterable[bytes]
 ) -> list[StoredApproval]:
     """Return an account's approvals whose transactions have these ids, oldest first."""
-    query = select(APPROVALS).where(APPROVALS.c.account == account)
     rows = [
         row
         for part in batched(ids)
-        for row in connection.execute(query.where(APPROVALS.c.id.in_(part)))
+        for row in connection.execute(_BY_IDS, {"account": account, "keys": part})
     ]
     return decrypt_approvals(vault, sorted(rows, key=lambda row: row.number)) if rows else []
 
