@@ -145,7 +145,7 @@ class Intake:
         self._zone = zone
         self._lock = asyncio.Lock()
         self._shapes = ShapeCache()
-        self._requests = CallBatcher(self.ingest_small_files, SMALL_FILES_MAX)
+        self._requests = CallBatcher(self.ingest_small_files, SMALL_FILES_MAX, pause_s_max=0.03)
 
     async def begin(self) -> None:
         """At startup, delete the messages of abandoned files, and index the payment orders that

@@ -1,9 +1,10 @@
 """Combines concurrent calls into batches, so that they share a database commit (group commit).
 
-A call never waits for others to arrive. Those that arrive while a batch runs form the next one.
+An idle batcher starts at once. Calls that arrive during a batch, or its pause, form the next one.
 """
 
 import asyncio
+import time
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
@@ -20,12 +21,15 @@ class CallBatcher(Generic[Item, Result]):
         self,
         process: Callable[[Sequence[Item]], AsyncGenerator[Result | Exception, None]],
         size_max: int,
+        pause_s_max: float = 0.0,
     ) -> None:
         """`process` yields each item's result or error, in order. If it raises, the rest of its
-        batch gets that error.
+        batch gets that error. After a batch, calls collect for twice its duration, up to
+        `pause_s_max`, unless they fill a batch already.
         """
         self._process = process
         self._size_max = size_max
+        self._pause_s_max, self._due_s = pause_s_max, 0.0
         self._waiting = deque[tuple[Item, asyncio.Future[Result]]]()
         self._task: asyncio.Task[None] | None = None
 
@@ -39,6 +43,9 @@ class CallBatcher(Generic[Item, Result]):
 
     async def _process_queued_calls(self) -> None:
         while self._waiting:
+            if len(self._waiting) < self._size_max and self._due_s > time.monotonic():
+                await asyncio.sleep(self._due_s - time.monotonic())
+            started_s = time.monotonic()
             size = min(self._size_max, len(self._waiting))
             batch = [self._waiting.popleft() for _ in range(size)]
             futures = deque(future for _, future in batch)
@@ -52,6 +59,8 @@ class CallBatcher(Generic[Item, Result]):
             finally:
                 for future in futures:
                     future.cancel()
+            now_s = time.monotonic()
+            self._due_s = now_s + min(self._pause_s_max, 2 * (now_s - started_s))
 
 
 def make_batched_lookup(
