@@ -11,7 +11,7 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Any, Final
 
-from sqlalchemy import Engine, create_engine, event
+from sqlalchemy import Engine, LargeBinary, create_engine, event
 from sqlalchemy.engine import URL
 from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
 from sqlalchemy.util.concurrency import await_only
@@ -26,6 +26,13 @@ _NOTIFY_ROUND_TRIPS: Final = 5
 _NOTIFY_PAUSE_S: Final = 0.05
 _URLS_WITH_SESSIONS: Final[set[str]] = set()
 """The URLs that have passed `_require_session_pooling`."""
+
+
+class _PlainBinary(LargeBinary):
+    """Passes bytes to the driver unchanged, which saves a call for each id, key and ciphertext."""
+
+    def bind_processor(self, dialect: object) -> None:
+        return None
 
 
 def create_sqlite_engine(
@@ -68,6 +75,7 @@ def create_sqlite_engine(
 
     # A listener for the "begin" event would make every statement dispatch events.
     engine.dialect.do_begin = start_transaction  # type: ignore[method-assign]
+    engine.dialect.colspecs = {**engine.dialect.colspecs, LargeBinary: _PlainBinary}
     return engine
 
 

@@ -67,7 +67,7 @@ class KeyDatabase(Protocol):
         ...
 
     def read(self, work: Callable[[Connection], T]) -> T:
-        """Run `work(connection)` in a read transaction and return its result."""
+        """Run `work(connection)`, which only reads, and return its result."""
         ...
 
     def write(self, work: Callable[[Connection], T]) -> T:
@@ -266,23 +266,23 @@ class PostgresKeyDatabase:
         self._closing_lock, self._is_closed = threading.Lock(), False
 
     def exists(self) -> bool:
-        return self._run_transaction(
+        return self.run_transaction(
             lambda connection: inspect(connection).has_table(KEY_DATABASE_INFO.name)
         )
 
     def create_tables(self) -> None:
-        self._run_transaction(KEYS.create_all)
+        self.run_transaction(KEYS.create_all)
 
     def read(self, work: Callable[[Connection], T]) -> T:
         # Under READ COMMITTED, BEGIN and COMMIT would only add two round trips.
-        return self._run_transaction(work, "AUTOCOMMIT")
+        return self.run_transaction(work, "AUTOCOMMIT")
 
     def write(self, work: Callable[[Connection], T]) -> T:
         def run_exclusively(connection: Connection) -> T:
             connection.execute(text(f"LOCK TABLE {PEOPLE.name} IN SHARE ROW EXCLUSIVE MODE"))
             return work(connection)
 
-        return self._run_transaction(run_exclusively)
+        return self.run_transaction(run_exclusively)
 
     def scrub(self) -> None:
         """Purge deleted keys from disk by rewriting the tables, once no open transaction can still
@@ -291,18 +291,18 @@ class PostgresKeyDatabase:
         self.check_can_scrub()
         tables = KEYS.sorted_tables
         timeout_ms = int(BUSY_TIMEOUT_S * 1000)
-        self._run_transaction(
+        self.run_transaction(
             lambda connection: postgres_scrub.rewrite_tables(connection, tables, timeout_ms),
             "AUTOCOMMIT",
         )
 
     def check_can_scrub(self) -> None:
-        self._run_transaction(
+        self.run_transaction(
             lambda connection: postgres_scrub.require_ownership(connection, KEYS.sorted_tables)
         )
-        horizon = self._run_transaction(postgres_scrub.read_next_transaction_id)
+        horizon = self.run_transaction(postgres_scrub.read_next_transaction_id)
         deadline_s = time.monotonic() + SNAPSHOT_WAIT_S
-        while blockers := self._run_transaction(
+        while blockers := self.run_transaction(
             lambda connection: postgres_scrub.list_blockers(connection, horizon)
         ):
             if time.monotonic() >= deadline_s:
@@ -329,11 +329,13 @@ class PostgresKeyDatabase:
                 engine.dispose()
 
         with _translate_errors(sqlite_error_message, str(path)):
-            self._run_transaction(copy_tables, "REPEATABLE READ")
+            self.run_transaction(copy_tables, "REPEATABLE READ")
 
-    def _run_transaction(
+    def run_transaction(
         self, work: Callable[[Connection], T], isolation: str = "READ COMMITTED"
     ) -> T:
+        """Run `work(connection)` in a transaction that may write, without `write`'s lock."""
+
         def run() -> T:
             with self._engine.sync_engine.connect() as connection:
                 connection.execution_options(isolation_level=isolation)

@@ -47,9 +47,9 @@ from tests.work_counts import count_work
 PER_BATCH = {
     "reads": 5,  # approvals, routes, customers, the other bank's descriptor, and freezes
     "durable commits": 3,  # the messages, all that precedes their submission, and the responses
-    "statements": 38,
-    "key reads": 6,
-    "key statements": 8,
+    "statements": 37,
+    "key reads": 5,
+    "key statements": 5,
     "decryptions": 1,  # the directory's entry for the other bank
     "thread jobs": 13,
     "node requests": 2,  # the lookup of the ids, from one validator, and the submission

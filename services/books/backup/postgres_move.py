@@ -66,7 +66,9 @@ def move_to_postgres(file: Path, url: str, keys_file: Path | None, keys_url: str
         if not inspect(store).has_table(_COMPLETE):
             _require_current_schema(store)
             keys = None if keys_file is None else stack.enter_context(open_exclusively(keys_file))
-            row_count = server.read(lambda target: _move_store(store, target, keys, key_server))
+            row_count = server.run_transaction(
+                lambda target: _move_store(store, target, keys, key_server)
+            )
             _record_completion(store)
         secret = store.scalar(select(KEYS_OF.c.name))
         if read_store_secret(url, file.parent) != secret or not key_server.read(
@@ -124,7 +126,7 @@ def _move_store(
     if existing and GENERATIONS.name not in existing:
         raise OperationalError(f"the new database must be empty, but has the table {min(existing)}")
     row_count = _copy_database(store, target, None if existing else create_tables)
-    return row_count + key_server.read(move_keys)
+    return row_count + key_server.run_transaction(move_keys)
 
 
 def _copy_database(

@@ -68,7 +68,7 @@ class PostgresStore:
 
     def try_read(self, query: Callable[[Connection], T]) -> T:
         with closing(PostgresKeyDatabase(self._url, "the books' database")) as server:
-            return server.read(query)
+            return server.run_transaction(query)
 
     def copy_to(self, path: Path) -> None:
         schema = self.try_read(_read_current_schema)

@@ -126,7 +126,7 @@ def test_open_snapshot_blocks_scrub_until_it_ends(server, postgres):
             vault.erase(person)
 
     with closing(key_database.PostgresKeyDatabase(url)) as analyst:
-        analyst._run_transaction(erase_during_snapshot, "REPEATABLE READ")
+        analyst.run_transaction(erase_during_snapshot, "REPEATABLE READ")
     assert count_in_table_files(server, database, secrets) == len(secrets)
     vault.scrub()
     assert count_in_table_files(server, database, secrets) == 0

@@ -81,6 +81,22 @@ def test_key_cache_expires_after_five_seconds(vault):
     assert clocked_vault.open([person], ciphertext, "m") is None
 
 
+def test_key_from_a_slow_lookup_is_not_cached_for_longer(vault, monkeypatch):
+    def read_before_erasure(work):
+        result = read(work)
+        delete_keys(vault, person)
+        now_s[0] = KEY_CACHE_S
+        return result
+
+    now_s, read, person = [0.0], vault.keys.read, vault.get_or_create_person("iban:DE1")
+    clocked_vault = Vault(vault.keys, lambda: now_s[0])
+    clocked_vault.get_or_create_person("iban:DE2")
+    monkeypatch.setattr(vault.keys, "read", read_before_erasure)
+    assert clocked_vault.get_or_create_person("iban:DE1") == person
+    with pytest.raises(SubjectErased):
+        clocked_vault.encrypt([person], b"too late", "m")
+
+
 def test_encryption_requires_data_subject(vault):
     with pytest.raises(InvariantError):
         vault.encrypt([], b"data", "m")

@@ -37,17 +37,17 @@ WRITER = RespondingBank("BANKFRPPXXX", None, None, None)
 KINDS = "reads", "durable commits", "commits", "statements", "key reads", "fsyncs", "thread jobs"
 BUDGETS = {
     ("folder", True): {
-        "receive": (2, 1, 0, 17, 3, 0, 5),
+        "receive": (2, 1, 0, 16, 3, 0, 5),
         "deliver": (1, 1, 1, 16, 0, 3, 5),
         "notify": (1, 1, 1, 18, 0, 3, 5),
     },
     ("folder", False): {
         "receive": (2, 1, 0, 13, 2, 0, 5),
-        "deliver": (1, 1, 1, 16, 1, 3, 5),
+        "deliver": (1, 1, 1, 15, 1, 3, 5),
         "notify": (1, 1, 1, 18, 0, 3, 5),
     },
     ("https", True): {
-        "receive": (2, 1, 0, 17, 3, 0, 5),
+        "receive": (2, 1, 0, 16, 3, 0, 5),
         "deliver": (1, 1, 0, 12, 0, 0, 2),
         "notify": (1, 1, 0, 16, 0, 0, 2),
         "fetch": (3, 1, 1, 29, 0, 0, 5),
