@@ -124,7 +124,7 @@ class MessageScreening:
 
     async def screen_refused(self, payer: bytes, chunks: Iterable[bytes]) -> None:
         """Have the readable payments of a refused file screened as attempts. Their keys depend on
-        their content, so they never stand in for a corrected payment with the same UETR.
+        their content, so they never replace a corrected payment with the same UETR.
         """
         payments, now_ms = filter(is_payment_message, salvage_messages(chunks)), self._now_ms()
 
