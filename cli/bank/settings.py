@@ -185,6 +185,12 @@ class BankSettings:
     """Whether your payment hub gives every pacs.008 and pacs.009 a UETR (`uetr`), or none (`txid`).
     The default, `any`, accepts both and is slower. New files set `uetr`.
     """
+    structured_addresses: bool = False
+    """Whether payments in both directions must have each town and country in its own field."""
+    schedule_orders: bool = False
+    """Whether the gateway keeps a future-dated pain.001 order until it is due, instead of refusing
+    its file. An order for a holiday is then paid on the next business day.
+    """
     instant: bool = False
     """Whether your bank sends and receives instant payments. Your hub must answer offers."""
 

@@ -19,7 +19,7 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.common.install_hint import pip_install_command
 from tallystick.network.iso20022.errors import Unreadable
-from tallystick.network.iso20022.messages import NAMESPACE, Message, read
+from tallystick.network.iso20022.messages import NAMESPACE, Message, iter_messages
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:
@@ -106,7 +106,8 @@ def _validate_file(file: Path, schemas: "Schemas | None") -> dict[str, Any]:
         "messages": [],
     }
     try:
-        messages = read(_read_chunks(file), schemas)
+        parts = iter_messages(_read_chunks(file), schemas)
+        messages = [message for message in parts if not (message.order or message.is_batched)]
     except Unreadable as error:
         return result | {"error": error.sentence}
     except OSError as error:

@@ -5,7 +5,6 @@ data that settlement needs: payer, payee, amount, date and id. `field_formats` v
 and check digits of single values.
 """
 
-import re
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -18,10 +17,8 @@ from tallystick.network.iso20022.values import (
     Header,
     Return,
 )
-from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_element import Element
 
-ADDRESS_LINES_MAX: Final = 2
 NO_TRANSACTION_IDS: Final = (None, "NOTPROVIDED", "NONREF")
 """Values of `TxId` that identify no payment."""
 
@@ -35,48 +32,10 @@ Rule = Callable[[Element, Element], Iterator[RuleViolation]]
 """A function that checks an element, given the message that contains it."""
 
 
-def _check_address(address: Element, _: Element) -> Iterator[RuleViolation]:
-    """Check a postal address, except in pain.001.001.03, whose software predates the address
-    rules.
-    """
-    if not address.namespace.endswith(PAIN_001_2009):
-        lines = [line.text for line in address.find_all("AdrLine")]
-        yield from find_address_errors(address.find_text("TwnNm"), address.find_text("Ctry"), lines)
-
-
-def find_address_errors(
-    town: str | None, country: str | None, lines: Sequence[str]
-) -> Iterator[RuleViolation]:
-    """Check that a postal address has its town and country in dedicated fields.
-
-    ISO 20022 calls such an address structured or hybrid. At most two free-text address lines are
-    allowed, and they must not repeat the town or the country.
-    """
-    for tag, text in (("TwnNm", town), ("Ctry", country)):
-        if text is None:
-            yield (
-                tag,
-                None,
-                "is missing: since November 2026, town and country must have their own fields",
-            )
-    if len(lines) > ADDRESS_LINES_MAX:
-        yield (
-            "AdrLine",
-            None,
-            f"occurs {len(lines)} times, but at most {ADDRESS_LINES_MAX} lines are allowed",
-        )
-    if town is None or country is None or not lines:
-        return
-    repetition = re.compile(
-        rf"[\d\W]*{re.escape(town)}[\d\W]*(?:\b{country}\W*)?|\W*{country}\W*", re.IGNORECASE
-    )
-    for line in lines:
-        if any(part.strip() and repetition.fullmatch(part) for part in re.split("[,;]", line)):
-            yield (
-                "AdrLine",
-                line,
-                "repeats the town or country, which belong only in TwnNm and Ctry",
-            )
+def is_instant_payment(payment: Element, message: Element) -> bool:
+    """Return whether a payment or its group header has the local instrument INST."""
+    path = "PmtTpInf/LclInstrm/Cd"
+    return "INST" in (payment.find_text(path), message.find_text(f"GrpHdr/{path}"))
 
 
 def _check_required_elements(
@@ -93,9 +52,10 @@ def _make_payment_rule(amount_path: str, check_ids: Rule) -> Rule:
 
     def check_payment(payment: Element, message: Element) -> Iterator[RuleViolation]:
         yield from check_ids(payment, message)
-        yield from _check_required_elements(
-            payment, message, "IntrBkSttlmDt", "InstgAgt", "InstdAgt"
-        )
+        yield from _check_required_elements(payment, message, "IntrBkSttlmDt", "InstgAgt")
+        is_cleared = message.find_text("GrpHdr/SttlmInf/SttlmMtd") == "CLRG"
+        if not (is_cleared and message.tag == "FIToFICstmrCdtTrf"):  # SEPA leaves it to clearing
+            yield from _check_required_elements(payment, message, "InstdAgt")
         yield from _check_positive_amount(payment, amount_path)
 
     return check_payment
@@ -170,7 +130,10 @@ def _make_single_payment_rule(total_tag: str) -> Rule:
 
     def check_single_payment(message: Element, _: Element) -> Iterator[RuleViolation]:
         yield from _check_totals(message, "GrpHdr/")
-        if message.payments != 1:
+        if message.payments > 1 and not any(child.payments for child in message.children):
+            if message.find("SplmtryData"):  # the payments have been split off without it
+                yield "SplmtryData", None, "is not supported for a batch: put it in each payment"
+        elif message.payments != 1:
             yield (
                 "GrpHdr/NbOfTxs",
                 None,
@@ -243,7 +206,6 @@ def _check_recall(message: Element, _: Element) -> Iterator[RuleViolation]:
 
 
 RULES: Final[dict[str, Rule]] = {
-    "Address": _check_address,
     "CustomerPayment": _make_payment_rule("IntrBkSttlmAmt", _check_payment_ids),
     "BankPayment": _make_payment_rule("IntrBkSttlmAmt", _check_payment_ids),
     "ReturnedPayment": _make_payment_rule("RtrdIntrBkSttlmAmt", _check_original_ids),

@@ -76,6 +76,7 @@ def build_party(element: Element | None) -> values.Party | None:
         element.find_text("PstlAdr/TwnNm"),
         element.find_text("PstlAdr/Ctry"),
         _build_birth_details(element.find("Id/PrvtId/DtAndPlcOfBirth")),
+        element.find("PstlAdr/AdrLine") is not None,
     )
 
 

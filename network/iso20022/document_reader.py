@@ -7,7 +7,12 @@ memory.
 from typing import Final
 
 from tallystick.network.iso20022 import amounts, bounds, identifier_codes, value_builder
-from tallystick.network.iso20022.business_rules import PAYMENT_AMOUNT_PATHS, RULES, SUMMED_GROUPS
+from tallystick.network.iso20022.business_rules import (
+    PAYMENT_AMOUNT_PATHS,
+    RULES,
+    SUMMED_GROUPS,
+    is_instant_payment,
+)
 from tallystick.network.iso20022.canonical_form import CanonicalWriter
 from tallystick.network.iso20022.errors import Fault, truncate_value
 from tallystick.network.iso20022.field_formats import CARD_RULE, FieldFormat
@@ -19,8 +24,6 @@ _XSI_PREFIX: Final = "http://www.w3.org/2001/XMLSchema-instance "
 _SCHEMA_HINTS: Final = {f"{_XSI_PREFIX}schemaLocation", f"{_XSI_PREFIX}noNamespaceSchemaLocation"}
 """Attributes that give a schema's location. They are not part of the message's content."""
 
-_ORIGINAL_PAYMENT: Final = "OriginalPayment"
-"""The group that quotes an earlier payment, whose addresses were valid when it was made."""
 FINISHED_GROUPS: Final = frozenset(
     (*PAYMENT_AMOUNT_PATHS, *SUMMED_GROUPS, *RULES, *value_builder.PART_BUILDERS)
 )
@@ -35,8 +38,8 @@ class DocumentReader:
     ) -> None:
         """Start validating an AppHdr or Document element.
 
-        With `split_orders`, each credit transfer of a pain.001 is passed on as soon as it has been
-        read, and is not kept in memory.
+        With `split_orders`, each credit transfer of a pain.001 or a batched pacs.008 is passed on
+        as soon as it has been read, and is not kept in memory.
         """
         self.line = line
         self.errors: list[Fault] = []
@@ -47,7 +50,13 @@ class DocumentReader:
         """The sender's id for the message, once the root has ended."""
         self.writer = CanonicalWriter()
         self.writer.start(root, namespace)
-        self.orders = OrderSplitter(self.writer) if split_orders else None
+        is_split = split_orders and ":pain.001." in namespace
+        self.orders = OrderSplitter(self.writer) if is_split else None
+        self._may_split = split_orders and ":pacs.008." in namespace
+        self.is_batch = False
+        """Whether this is a pacs.008 that is being split."""
+        self._open_errors = self._head_errors = 0
+        """The number of errors outside completed transfers: now, and when the last one began."""
         self._namespace = namespace
         self._stack = [self.root]
         self._texts: list[str] = []
@@ -74,8 +83,12 @@ class DocumentReader:
                 element.number = parent.times
         elif not parent.content.free:
             self._record_schema_error(f"is not allowed here: {_describe_allowed_children(parent)}")
+        if self._may_split and tag == "CdtTrfTxInf":
+            self._may_split, self.is_batch = False, parent.find_text("GrpHdr/NbOfTxs") != "1"
+            self.orders = OrderSplitter(self.writer) if self.is_batch else None
         if self.orders is not None and (group := _get_split_group(element)):
             self.orders.start_group(group)
+            self._head_errors = self._open_errors
         if element.content is FREE:
             changed_namespace = None if namespace == parent.namespace else namespace
             self.writer.start(tag, changed_namespace, attributes.items())
@@ -114,7 +127,7 @@ class DocumentReader:
                 self._finish_group(element, content)
         if element is self.root:
             self.reference = value_builder.find_reference(element)
-            if not self.errors:
+            if not (self.errors or self.is_batch):
                 element.value = value_builder.build_root_value(element)
         return self._close_element(element)
 
@@ -130,8 +143,9 @@ class DocumentReader:
             return True
         parent = self._stack[-1]
         if self.orders is not None and (group := _get_split_group(element)):
-            if group == "Order":
-                self.orders.finish_order(element, parent, self._stack[1], not self.errors)
+            if group != "Batch":
+                self.orders.finish_order(element, parent, self._stack[1])
+                self._open_errors = self._head_errors  # later transfers must still be screened
             parent.add_child_totals([element])
         elif isinstance(parent.content, Group) and parent.content.free:
             parent.children = [element]  # only the existence of a child matters
@@ -145,6 +159,7 @@ class DocumentReader:
         """Record a validation error, or only count it once the limit of listed errors is
         reached.
         """
+        self._open_errors += 1
         if len(self.errors) == bounds.FAULTS_MAX:
             self.omitted_errors += 1
             return
@@ -271,7 +286,7 @@ class DocumentReader:
         name = group.name
         add_totals(element, name)
         message = self._stack[1] if len(self._stack) > 1 else element
-        if self._schema_errors == element.errors_before and has_rule(name, self._stack):
+        if self._schema_errors == element.errors_before and name in RULES:
             for path, value, rule in RULES[name](element, message):
                 child = element.find(path)
                 self.record_error(
@@ -281,16 +296,13 @@ class DocumentReader:
                     child.line if child else element.line,
                 )
         if name in value_builder.PART_BUILDERS:
-            if not self.errors:
+            if not self._open_errors:
                 element.value = value_builder.PART_BUILDERS[name](element, message)
+            if self.is_batch and is_instant_payment(element, message):
+                rule = "is an instant payment, which must be sent in its own message"
+                self.record_error(self._current_path(), None, rule, element.line)
             element.children = []
             self.writer.compact()
-
-
-def has_rule(name: str, stack: list[Element]) -> bool:
-    """Return whether the group at the top of `stack` has a rule. A copied address has none."""
-    names = (element.content.name for element in stack if isinstance(element.content, Group))
-    return name in RULES and not (name == "Address" and _ORIGINAL_PAYMENT in names)
 
 
 def convert_text(element: Element, field_format: FieldFormat) -> str | None:
@@ -320,10 +332,7 @@ def add_totals(element: Element, group_name: str) -> None:
 
 
 def _get_split_group(element: Element) -> str:
-    """Return the element's type name if a pain.001 is split at this element, otherwise "".
-
-    A pain.001 is split at its batches and at their individual credit transfers.
-    """
+    """Return the element's type name if a message is split at this element, otherwise ""."""
     content = element.content
     return content.name if isinstance(content, Group) and content.name in SPLIT_GROUPS else ""
 

@@ -19,7 +19,6 @@ from tallystick.network.iso20022.document_reader import (
     DocumentReader,
     add_totals,
     convert_text,
-    has_rule,
 )
 from tallystick.network.iso20022.field_formats import FieldFormat
 from tallystick.network.iso20022.structure_notation import Group
@@ -66,7 +65,7 @@ class _Shape:
         """Raise `ValueError` for markup such as comments, declarations and supplementary data."""
         self._root = _FixedElement(model.tag, model.content, 0, namespace=model.namespace)
         self._leaves: list[tuple[Element, FieldFormat]] = []
-        self._groups: list[tuple[Element, str, bool]] = []
+        self._groups: list[tuple[Element, str]] = []
         """The elements with totals, rules or a value, in the order in which they end."""
         start_tag, _, inner = markup.partition(">")
         prefix = start_tag[1:].split()[0].removesuffix(model.tag)
@@ -81,7 +80,7 @@ class _Shape:
             line += _count_line_breaks(space)
             if is_end:
                 if group.name in FINISHED_GROUPS:
-                    self._groups.append((parent, group.name, has_rule(group.name, stack)))
+                    self._groups.append((parent, group.name))
                 if stack.pop() is not self._root:
                     writer.end(tag)
                 continue
@@ -107,9 +106,9 @@ class _Shape:
                 if field_format.find_schema_error(leaf.text) or convert_text(leaf, field_format):
                     return None
             message = root.children[0]  # the rule and the builder of an order do not use it
-            for group, name, is_checked in self._groups:
+            for group, name in self._groups:
                 add_totals(group, name)
-                if is_checked and any(RULES[name](group, message)):
+                if name in RULES and any(RULES[name](group, message)):
                     return None
                 if build := value_builder.PART_BUILDERS.get(name):
                     group.value = build(group, message)
@@ -122,7 +121,7 @@ class _Shape:
         finally:
             for leaf, _ in self._leaves:
                 leaf.text, leaf.amount = "", None
-            for group, _, _ in self._groups:
+            for group, _ in self._groups:
                 group.value, group.payments, group.total = None, 0, 0
 
 
@@ -184,7 +183,7 @@ class ShapeReader(DocumentReader):
         element, shapes, key, result = self._offered
         if result is None or element.children:
             is_root = super().end()
-            if not self.errors:
+            if not (self.errors or self.is_batch):
                 shapes.learn(key, element)
             return is_root
         element.value, element.payments, element.total = result.value, 1, result.total

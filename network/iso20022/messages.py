@@ -46,7 +46,9 @@ class Message:
     order: int = 0
     """The 1-based position of this order in its pain.001. Set only by `iter_messages`."""
     hash_of_parts: bytes = b""
-    """The content hash of a pain.001 that was split into orders. Set only by `iter_messages`."""
+    """The content hash of a message that was split. Set only by `iter_messages`."""
+    is_batched: bool = False
+    """Whether `iter_messages` has split this payment from a pacs.008 with several."""
 
     @property
     def content_hash(self) -> bytes:
@@ -88,7 +90,8 @@ def iter_messages(
     number.
 
     A pain.001 is split: each order is yielded as a separate pain.001, numbered by `order`, followed
-    by the whole message with its validation result and no orders. Do not act on anything until the
+    by the whole message with its validation result and no orders. A pacs.008 with several payments
+    is split likewise, and its whole message has no content. Do not act on anything until the
     iterator is exhausted, because any message may be invalid and `Unreadable` may be raised at the
     last byte.
     """
@@ -151,10 +154,9 @@ class _MessageFinder:
         )
         if tag == "AppHdr":
             self._report_orphan_header()
-        split_orders = self._split_orders and self._message_name.startswith("pain.001.")
         definition = definitions.get(BASE_VERSIONS.get(self._message_name, self._message_name))
         reader_type = DocumentReader if self._shapes is None else ShapeReader
-        self._reader = reader_type(tag, namespace, definition or FREE, line, split_orders)
+        self._reader = reader_type(tag, namespace, definition or FREE, line, self._split_orders)
         if definition is None:
             self._reader.record_error(
                 tag,
@@ -230,7 +232,7 @@ class _MessageFinder:
         return messages
 
     def _collect_orders(self, reader: DocumentReader) -> None:
-        """Add each completed pain.001 order as a separate message."""
+        """Add each completed order or batched payment as a separate message."""
         orders = reader.orders.take_orders() if reader.orders is not None else []
         header = _get_header(self._header_reader)
         self._messages += [
@@ -240,10 +242,18 @@ class _MessageFinder:
                 header,
                 order.content,
                 order.canonical,
+                reference=order.content.message_id if reader.is_batch else None,
                 order=order.number,
+                is_batched=reader.is_batch,
             )
             for order in orders
         ]
+        if header is not None and reader.is_batch:
+            for order in orders:
+                for path, value, rule in business_rules.find_header_mismatches(
+                    header, self._message_name, order.content
+                ):
+                    reader.record_error(f"AppHdr/{path}", value, rule, order.line)
 
     def _add_message(self, message: Message) -> None:
         self._messages.append(message)

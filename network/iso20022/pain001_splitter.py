@@ -1,4 +1,4 @@
-"""Splits a pain.001 while it is read, into one self-contained pain.001 per credit transfer (order).
+"""Splits a pain.001 or a batched pacs.008 while it is read, into one message per credit transfer.
 
 A file's orders are therefore never all in memory. Whether they may be paid is known only at the end
 of the message, when its totals can be checked.
@@ -8,31 +8,32 @@ import re
 from dataclasses import dataclass, replace
 from typing import Final
 
-from tallystick.network.iso20022 import value_builder, values
+from tallystick.network.iso20022 import amounts, value_builder, values
 from tallystick.network.iso20022.canonical_form import CanonicalWriter
-from tallystick.network.iso20022.xml_element import Element
+from tallystick.network.iso20022.xml_element import Amount, Element
 
 _COUNT_PATTERN: Final = re.compile(rb"<NbOfTxs>\d+</NbOfTxs>")
 _CONTROL_SUM_PATTERN: Final = re.compile(rb"<CtrlSum>[\d.]+</CtrlSum>")
+_TOTAL_PATTERN: Final = re.compile(rb"(?<=<TtlIntrBkSttlmAmt )[^<]*")
 _CLOSING_TAGS: Final = b"</PmtInf></CstmrCdtTrfInitn></Document>"
 
-SPLIT_GROUPS: Final = ("Batch", "Order")
+SPLIT_GROUPS: Final = ("Batch", "Order", "CustomerPayment")
 """The groups in `message_definitions` that are discarded from memory once they end."""
 
 
 @dataclass(frozen=True, slots=True)
 class SplitOrder:
-    """One order of a pain.001, as a self-contained message."""
+    """One credit transfer, as a self-contained message."""
 
     number: int
-    """The order's 1-based position in the whole message."""
+    """The order's 1-based position in its pain.001, or 0 in a pacs.008."""
     line: int
-    content: values.Initiation
+    content: values.Initiation | values.CustomerTransfer
     canonical: bytes
 
 
 class OrderSplitter:
-    """Collects the orders of a pain.001 as it is read. `take` returns those completed so far."""
+    """Collects the credit transfers of a message as it is read."""
 
     def __init__(self, writer: CanonicalWriter) -> None:
         self._writer = writer
@@ -45,24 +46,24 @@ class OrderSplitter:
     def start_group(self, group: str) -> None:
         """Handle the start of a batch or order, before its start tag is written."""
         preceding_xml = self._writer.drain()
-        if group == "Batch":
+        if group == "CustomerPayment":
+            self._message_head = self._message_head or preceding_xml
+        elif group == "Batch":
             self._message_head = self._message_head or _rewrite_for_single_order(preceding_xml)
             self._batch = None
             self._batch_head = b""
         elif not self._batch_head:
             self._batch_head = _rewrite_for_single_order(preceding_xml)
 
-    def finish_order(
-        self, order: Element, batch: Element, message: Element, is_valid: bool
-    ) -> None:
-        """Turn a credit transfer that has just been read into its own pain.001.
-
-        The transfer is dropped if `is_valid_selection` is false, which means that validation errors
-        have been found.
-        """
+    def finish_order(self, order: Element, batch: Element, message: Element) -> None:
+        """Turn a credit transfer that has just been read into its own message, if it is valid."""
         order_xml = self._writer.drain()
         self._order_count += 1
-        if not is_valid or not isinstance(order.value, values.Order):
+        if isinstance(payment := order.value, values.CustomerTransfer):
+            head = _rewrite_totals(self._message_head, payment.amount)
+            canonical = head + order_xml + b"</FIToFICstmrCdtTrf></Document>"
+            self._completed_orders.append(SplitOrder(0, order.line, payment, canonical))
+        if not isinstance(order.value, values.Order):
             return
         if self._initiation is None:
             self._initiation = value_builder.build_initiation(message)
@@ -75,6 +76,15 @@ class OrderSplitter:
     def take_orders(self) -> list[SplitOrder]:
         orders, self._completed_orders = self._completed_orders, []
         return orders
+
+
+def _rewrite_totals(head: bytes, amount: Amount) -> bytes:
+    """Return a pacs.008's header XML as it would be if one of its payments were sent alone."""
+    text = amounts.format_canonical_amount(amount)
+    control_sum = text.rstrip("0").rstrip(".") if "." in text else text
+    head = _COUNT_PATTERN.sub(b"<NbOfTxs>1</NbOfTxs>", head)
+    head = _CONTROL_SUM_PATTERN.sub(f"<CtrlSum>{control_sum}</CtrlSum>".encode(), head)
+    return _TOTAL_PATTERN.sub(f'Ccy="{amount.currency}">{text}'.encode(), head)
 
 
 def _rewrite_for_single_order(head: bytes) -> bytes:

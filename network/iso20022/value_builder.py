@@ -79,7 +79,8 @@ def _build_customer_transfer(payment: Element, message: Element) -> values.Custo
         priority=payment.find_text("SttlmPrty"),
         charge_bearer=require_text(payment, "ChrgBr"),
         instructing=require(find_payment_agent(payment, message, "InstgAgt")),
-        instructed=require(find_payment_agent(payment, message, "InstdAgt")),
+        instructed=find_payment_agent(payment, message, "InstdAgt")
+        or require(build_agent(payment.find("IntrmyAgt1") or payment.find("CdtrAgt"))),
         debtor=require(build_party(payment.find("Dbtr"))),
         debtor_account=build_account(payment.find("DbtrAcct")),
         debtor_agent=require(build_agent(payment.find("DbtrAgt"))),

@@ -42,6 +42,7 @@ class Party:
     town: str | None
     country: str | None
     birth: Birth | None = None
+    has_address_lines: bool = field(default=False, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)

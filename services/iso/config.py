@@ -150,6 +150,12 @@ class IsoConfig:
     """Whether every pacs.008 and pacs.009 has a UETR (`uetr`), or none has (`txid`). The other form
     is refused. With `any`, each payment with a `TxId` costs one more transaction and block.
     """
+    structured_addresses: bool = False
+    """Whether payments in both directions must have each town and country in its own field."""
+    schedule_orders: bool = False
+    """Whether the gateway keeps a future-dated pain.001 order until it is due, instead of refusing
+    its file. An order for a holiday is then paid on the next business day.
+    """
     instant: bool = False
     """Whether a pacs.008 with the local instrument `INST` is an instant payment, and other banks
     may offer such payments. The payment hub must answer each offer within seconds.

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
@@ -9,7 +10,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 from tallystick.common.errors import OperationalError
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.payment_status import REJECTED, SETTLED, Verdict
-from tallystick.services.iso.store import message_store, outbox_store
+from tallystick.services.iso.store import order_files, outbox_store
 from tallystick.services.iso.store.offer_store import Offer
 
 _CODES: Final = (
@@ -137,7 +138,11 @@ class GatewayMetrics:
         unavailable.
         """
         backlogs = (
-            (message_store.read_backlog, self._waiting, self._oldest_s),
+            (
+                partial(order_files.read_due_backlog, now_ms=self._now_ms()),
+                self._waiting,
+                self._oldest_s,
+            ),
             (outbox_store.read_backlog, self._outbox, self._outbox_oldest_s),
         )
         with suppress(OperationalError):

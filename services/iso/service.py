@@ -70,6 +70,7 @@ from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.declared_forms import DeclaredForms
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.early_payments import check_addresses
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.former_accounts import FormerAccounts
 from tallystick.services.iso.payment.freeze_watch import FreezeWatch
@@ -194,6 +195,8 @@ async def _assemble_gateway(
     metrics, gate = GatewayMetrics(registry, database, unix_ms), screening.gate
     offers = ReceivedOffers(database, vault, bank, outbox, gate, metrics, unix_ms, config.instant)
     interbank = await _connect_to_peers(stack, config, settings, reporter, offers)
+    if interbank is not None:
+        interbank.receiver.requires_structured_addresses = config.structured_addresses
     pain_002 = config.order_status == "pain.002"
     responses = GatewayResponses(database, vault, writer, outbox, metrics, unix_ms, pain_002)
     catch_up = partial(wait_for_ledger_height, books, wallet)
@@ -329,6 +332,8 @@ async def _start_intakes(
     for intake in (ordinary, instant):
         intake.screen_refused = partial(screening.screen_refused, ledger.wallet.account)
         intake.file_checks.append(ledger.transactions.find_undeclared)
+        if config.structured_addresses:
+            intake.file_checks.append(partial(check_addresses, ledger.before, database))
     await ordinary.begin()
     return ordinary, instant if config.instant else None
 
@@ -416,6 +421,7 @@ def _build_ledger_components(
             hold_for_ms,
             config.queue_for_s * 1_000,
             config.allow_past_dates,
+            schedules_orders=config.schedule_orders,
             pays_instantly=config.instant,
         ),
         FileClaims(duplicate_check, refusals, books.database, vault),

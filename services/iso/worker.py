@@ -454,7 +454,7 @@ class GatewayWorker:
             elif verdict.is_waiting or age_ms > self._open_after_ms:
                 pending.append((row, message, verdict.text or OUTCOME_UNKNOWN_TEXT))
             steps = max(1, age_ms // (10 * RECHECK_MS)) if verdict.is_waiting else 1
-            delay_ms = min(HELD_RECHECK_MS_MAX, steps * RECHECK_MS)
+            delay_ms = verdict.recheck_ms or min(HELD_RECHECK_MS_MAX, steps * RECHECK_MS)
             is_new = age_ms < RECHECK_MS and not (verdict.is_waiting or verdict.is_warning)
             by_delay[FIRST_RECHECK_MS if is_new else delay_ms].append(number)
         if pending:

@@ -22,6 +22,7 @@ from tallystick.common.errors import OperationalError, fail_invariant
 from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.postal_addresses import find_address_fault
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
@@ -140,6 +141,7 @@ class EnvelopeReceiver:
         self._own_agent = own_agent
         self._clock_ms = clock_ms
         self._exponents = {asset.code: asset.exponent for asset in books.genesis.assets}
+        self.requires_structured_addresses = False
         self._shapes_by_bank: dict[int, ShapeCache] = {}
         self._read_slots = asyncio.Semaphore(CONCURRENT_READS_MAX)
         self._processing_slots = [asyncio.Semaphore(CONCURRENT_ENVELOPES_MAX) for _ in range(2)]
@@ -267,6 +269,9 @@ class EnvelopeReceiver:
         for item in messages:
             if isinstance(item, AnnouncedPayment):
                 result = validate_announced_payment(item, self._exponents, now_ms, shapes)
+                if self.requires_structured_addresses and isinstance(result, Message):
+                    fault = find_address_fault(result)
+                    result = build_rejection(item.payment, "FF01", str(fault)) if fault else result
             else:
                 result = validate_notice(item)
             if isinstance(result, Message):

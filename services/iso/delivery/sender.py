@@ -13,7 +13,7 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate
 from secrets import token_bytes
 from time import monotonic
@@ -27,6 +27,7 @@ from tallystick.network.iso20022.canonical_form import content_hash
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.message_commitment import SALT_BYTES, message_root
 from tallystick.network.iso20022.messages import Message, convert_to_base_version, read
+from tallystick.network.iso20022.postal_addresses import drop_unstructured_addresses
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
@@ -89,6 +90,8 @@ class OutboundPayment:
     """The message's data subjects, if they are known already."""
     has_derived_date: bool = False
     """Whether the settlement date may depend on the day on which the message was built."""
+    may_omit_addresses: bool = False
+    """Whether the message is sent again without unstructured addresses if the bank refuses it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,6 +174,11 @@ class InterbankSender:
             if (copy := _rebuild_first_copy(payment, results[payment.payment]))
         ]:
             results |= await self._send_in_batches(bank, copies, contents)
+        if reduced := [
+            retry for item in payments if (retry := _omit_addresses(item, results[item.payment]))
+        ]:
+            ids = [item.payment for item in reduced]
+            results.update(zip(ids, await self.send_payments(bank, reduced), strict=True))
         return [results[payment.payment] for payment in payments]
 
     async def tell(
@@ -344,6 +352,11 @@ def _to_announced_payment(payment: OutboundPayment) -> AnnouncedPayment:
     Every gateway and payment hub can read the base version of its message.
     """
     message = convert_to_base_version(payment.message)
+    if message.is_batched:  # a hub would take messages with the same id for duplicates
+        message_id = payment.payment.hex()[-32:]
+        fields = extract_copy_fields(message.canonical)._replace(message_id=message_id)
+        header = message.header and replace(message.header, message_id=message_id)
+        message = replace(message, canonical=fields.apply(message.canonical), header=header)
     return AnnouncedPayment(
         payment.payment,  # type: ignore[arg-type]
         payment.payer,  # type: ignore[arg-type]
@@ -375,6 +388,18 @@ def _rebuild_first_copy(
         if message.canonical == document and not (message.faults or _is_too_large(message)):
             return structs.replace(announced, document=document)
     return None
+
+
+def _omit_addresses(
+    payment: OutboundPayment, result: Row | DeliveryFailure
+) -> OutboundPayment | None:
+    """Return the copy for a bank that refuses unstructured addresses, or has accepted that copy."""
+    if not (payment.may_omit_addresses and isinstance(result, DeliveryFailure)):
+        return None
+    document = drop_unstructured_addresses(payment.message.canonical)
+    if result.code not in ("FF01", "AM05") or document == payment.message.canonical:
+        return None
+    return replace(payment, message=read([document])[0], may_omit_addresses=False)
 
 
 def _to_notice(notice: OutboundNotice) -> Notice:

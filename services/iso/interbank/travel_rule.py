@@ -40,7 +40,7 @@ _PAYER: Final = MissingField("RR02", "the payer's name is missing (Dbtr/Nm)")
 _PAYER_ACCOUNT: Final = MissingField("RR01", "the payer's account is missing (DbtrAcct)")
 _PAYER_ADDRESS: Final = MissingField(
     "RR02",
-    "the payer's address is missing (Dbtr/PstlAdr with TwnNm and Ctry, or an identifier or "
+    "the payer's address is missing (Dbtr/PstlAdr with Ctry and the town, or an identifier or "
     "the date and place of birth in Dbtr/Id); it is optional only for domestic and intra-EEA "
     "payments",
 )
@@ -70,7 +70,8 @@ def _list_missing_party_fields(
     is_domestic = len(countries) == 1 and None not in countries
     settling_countries = {agent.bic[4:6] for agent in settling_agents if agent.bic}
     in_eea = (countries | settling_countries) <= _EEA
-    is_identified = (payer.town and payer.country) or payer.bic or payer.lei or payer.other_ids
+    has_address = payer.country and (payer.town or payer.has_address_lines)
+    is_identified = has_address or payer.bic or payer.lei or payer.other_ids
     requirements = (
         (_PAYER, payer.name or payer.bic or payer.lei),
         (_PAYER_ACCOUNT, payment.debtor_account),

@@ -45,6 +45,8 @@ class Verdict:
     """The payment awaits approval, or is on the ledger, where it is held for review or queued."""
     is_warning: bool = False
     """This PDNG is sent even if the payment already has one."""
+    recheck_ms: int = 0
+    """How long the payment needs no attention, if that is known."""
 
     @property
     def is_final(self) -> bool:

@@ -1,10 +1,14 @@
-"""Decides whether a future-dated payment is accepted, or rejected with its file."""
+"""Decides whether a future date or an unstructured address rejects a payment with its file."""
+
+from collections.abc import Sequence
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.postal_addresses import find_address_fault
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.execution_dates import value_date
+from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.message_ids import (
     derive_conflict_key,
     derive_message_key,
@@ -30,6 +34,8 @@ async def should_accept_early(
     Raises:
         OperationalError: The nodes cannot be reached, so neither is known.
     """
+    if signing.schedules_orders and message.name.startswith("pain.001"):
+        return True
     if (await signing.rules.get_capabilities()).level < QUEUES_LEVEL:
         return False
     if not is_payment_message(message):  # the summary of orders that have been accepted
@@ -39,6 +45,17 @@ async def should_accept_early(
     if terms is not NOT_DUE:
         return True
     return await _may_be_duplicate(duplicate_check, database, message)
+
+
+async def check_addresses(
+    duplicate_check: DuplicateCheck, database: Database, messages: Sequence[Message]
+) -> FileRejection | None:
+    """Return the rejection of a file in which a new payment has an unstructured address."""
+    for message in filter(is_payment_message, messages):
+        fault = find_address_fault(message)
+        if fault and not await _may_be_duplicate(duplicate_check, database, message):
+            return FileRejection(message.reference or "", str(fault), fault.element, message)
+    return None
 
 
 async def _may_be_duplicate(
@@ -59,7 +76,7 @@ async def _may_be_duplicate(
         earlier = (await duplicate_check.find_earlier_transactions([id_])).get(id_)
         if earlier is not None and earlier.is_unknown and row is None:
             reason = earlier.verdict.text
-            raise OperationalError(f"cannot check a future-dated payment: {reason}")
+            raise OperationalError(f"cannot check whether a payment is new: {reason}")
         if earlier is None or not earlier.verdict.has_missed_date:
             return row is not None or earlier is not None
         missed_date = (await duplicate_check.fetch_missed_value_dates([id_])).get(id_)

@@ -6,10 +6,8 @@ is preserved, including fields that are not parsed into values. The output is de
 
 import re
 from datetime import datetime
-from html import unescape
 from typing import Final
 
-from tallystick.network.iso20022.business_rules import find_address_errors
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.known_shapes import ShapeCache
 from tallystick.network.iso20022.messages import Message, read
@@ -29,7 +27,6 @@ from tallystick.services.iso.messages.message_ids import derive_uetr, get_uetr
 MESSAGE_NAME: Final = "pacs.008.001.08"
 
 _TAG: Final = re.compile(r"<(/?)([A-Za-z0-9]+)[^<>]*>")
-_ADDRESS: Final = re.compile(r"<PstlAdr>(?!<Nm>).*?</PstlAdr>", re.DOTALL)
 _COPIED_ELEMENTS: Final = (
     "IntrmyAgt1",
     "IntrmyAgt1Acct",
@@ -132,7 +129,7 @@ def _extract_order_elements(order: Message) -> Elements:
     """Return an order's elements in the 2019 format. The order's values override its batch's."""
     text = order.canonical.decode()
     if order.name == PAIN_001_2009:
-        text = _ADDRESS.sub(_drop_unstructured_address, convert_from_2009(text))
+        text = convert_from_2009(text)
     initiation = split_child_elements(split_child_elements(text)["CstmrCdtTrfInitn"][0])
     batch = split_child_elements(initiation["PmtInf"][0])
     payment = split_child_elements(batch["CdtTrfTxInf"][0])
@@ -143,17 +140,6 @@ def _extract_order_elements(order: Message) -> Elements:
     )
     initiator = split_child_elements(initiation["GrpHdr"][0])["InitgPty"]
     return batch | payment | {"InitgPty": initiator, "PmtTpInf": [payment_type]}
-
-
-def _drop_unstructured_address(address: re.Match[str]) -> str:
-    """Return an address, or "" if it is unstructured, which interbank messages do not allow."""
-    parts = split_child_elements(address[0])
-    town, country, lines = (
-        [unescape(_TAG.sub("", element)) for element in parts.get(tag, [])]
-        for tag in ("TwnNm", "Ctry", "AdrLine")
-    )
-    errors = find_address_errors("".join(town) or None, "".join(country) or None, lines)
-    return "" if any(errors) else address[0]
 
 
 def split_child_elements(element: str) -> dict[str, list[str]]:

@@ -162,9 +162,10 @@ class PaymentProcessor:
 
         The caller must pass a payment again later unless it has received a final status for it.
         """
-        never_signed = [(row, message) for row, message in payments if row.signed is None]
         # Deadlines count from before the lookup, so the ledger still reserves any id used since.
         lookup_ms = self._wallet.now_ms()
+        payments = [await self._ledger.signing.apply_schedule(item, lookup_ms) for item in payments]
+        never_signed = [(row, message) for row, message in payments if row.signed is None]
         # Only reads overlap with the claims: a message that loses its claim must have no effect.
         (used, stopped), approvals, routes = await asyncio.gather(
             self._check_ids(payments, never_signed),

@@ -23,6 +23,7 @@ from tallystick.network.wire.transactions import Leg, Payment, Priority, Transfe
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.iso.messages.execution_dates import find_future_date_error
 from tallystick.services.iso.messages.instant_terms import check_deadline, is_instant
+from tallystick.services.iso.messages.order_schedule import build_scheduled_status, schedule_order
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.messages.queue_terms import (
     NOT_DUE,
@@ -30,11 +31,13 @@ from tallystick.services.iso.messages.queue_terms import (
     QueueTerms,
     compute_queue_terms,
 )
+from tallystick.services.iso.payment.amounts import get_currency
 from tallystick.services.iso.payment.network_rules import (
     BINDING_DAY_LEVEL,
     HOLDS_LEVEL,
     NetworkRules,
 )
+from tallystick.services.iso.payment.payment_routes import PaymentWithRow
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.hold_builder import CLOCK_SKEW_MS
 from tallystick.wallet.core.instruction_builder import build_instruction
@@ -83,6 +86,24 @@ class PaymentSigner:
     """
     allow_past_dates: bool
     pays_instantly: bool = False
+    schedules_orders: bool = False
+
+    async def apply_schedule(self, payment: PaymentWithRow, now_ms: int) -> PaymentWithRow:
+        """Move an order to its business day, and let its timeouts count from when it is due."""
+        row, message = payment
+        message, due_ms = await self._schedule(message, now_ms, since_ms=now_ms)
+        return replace(row, came_ms=due_ms) if row.came_ms < due_ms <= now_ms else row, message
+
+    async def _schedule(
+        self, message: Message, now_ms: int, since_ms: int = 0
+    ) -> tuple[Message, int]:
+        if not (self.schedules_orders and message.order):
+            return message, 0
+        calendar = None
+        if (await self.rules.get_capabilities()).may_queue:
+            calendar = await self.rules.calendar(get_currency(message), since_ms=since_ms)
+        now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
+        return schedule_order(message, calendar or NO_CALENDAR, now)
 
     async def compute_terms(
         self, message: Message, asset: str, now_ms: int, approval_ms: int = 0
@@ -99,6 +120,9 @@ class PaymentSigner:
                 return deadline
             return SigningTerms(now_ms, self.valid_for_ms, may_hold=False, deadline_ms=deadline)
         rules = await self.rules.get_signing_capabilities(now_ms)
+        message, due_ms = await self._schedule(message, now_ms)
+        if due_ms > now_ms:
+            return build_scheduled_status(message, due_ms - now_ms)
         now = datetime.fromtimestamp(now_ms / 1_000, self.zone)
         hold_ms = self.hold_for_ms if rules.level >= HOLDS_LEVEL else None
         wait_ms = (hold_ms or self.queue_for_ms) + approval_ms

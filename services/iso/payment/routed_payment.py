@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.digest import ZERO
 from tallystick.services.books.database.store.approvals import StoredApproval
@@ -51,6 +52,7 @@ class RoutedPayment:
             message,
             () if self.message.order else split_subject_ids(self.row.people),
             has_derived_date=bool(self.message.order or self.route.original),
+            may_omit_addresses=self.message.name == PAIN_001_2009,
         )
 
     @property

@@ -259,7 +259,8 @@ class TransactionClaims:
             if uetr := derive_transaction_uetr(message.content):
                 ids |= {derive_payment_id(message.name, uetr), _hash_claim_id(uetr, 1)}
             rivals, is_indexed = await self.database.read(self._read_other_forms, [message])
-            if rivals or await self.database.read(find_messages, ids):
+            stored = await self.database.read(find_messages, ids)
+            if rivals or stored:
                 continue
             uses = (await self._look_up(ids, {})).values()
             if any(use.remembered_status or not use.is_unknown for use in uses):

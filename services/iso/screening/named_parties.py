@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from functools import lru_cache
 from html import unescape
-from itertools import groupby
+from itertools import combinations, groupby
 from typing import Final, NamedTuple
 from xml.etree.ElementTree import Element, fromstring
 
@@ -37,6 +37,7 @@ from tallystick.services.personal_data.payee_entry import bic_identifier
 _BICS: Final = ("BICFI", "BIC", "AnyBIC", "BICOrBEI")
 _COUNTRIES: Final = ("Ctry", "CtryOfRes")
 _TEXT: Final = re.compile(r">([^<>]+)<")
+_LONG_WORD: Final = re.compile(r"\w{4}")
 CACHED_MARKUP_MAX: Final = 8_000
 """Length of the longest markup whose fields are cached. A typical pacs.008 has 1,500 characters."""
 
@@ -101,8 +102,14 @@ def _build_party(fields: _PartyFields, texts: list[str]) -> ScreenedParty:
     if (bic or lei) and (fields.is_bank or not (name or mark)):
         mark = bic_identifier(bic or lei)
     countries = {iban[:2], bic[4:6], *[texts[index] for index in fields.countries]}
-    for index in fields.address_lines:  # pain.001.001.03 allows an address without `Ctry`
-        parts = texts[index], texts[index].rpartition(",")[2]
+    for index in fields.address_lines:
+        parts = [texts[index], texts[index].rpartition(",")[2]]
+        if not fields.countries:  # its name can be anywhere, but a short word is rarely its code
+            words = re.findall(r"[^\W\d]+", texts[index])
+            phrases = (
+                " ".join(words[start:end]) for start, end in combinations(range(len(words) + 1), 2)
+            )
+            parts += [phrase for phrase in phrases if _LONG_WORD.search(phrase)]
         countries.update(find_country_code(part) or "" for part in parts if len(part.strip()) > 2)
     identifiers, locations = tuple(filter(None, (iban, bic, lei))), tuple(sorted(countries - {""}))
     identifiers += tuple(DOCUMENT_PREFIX + texts[index] for index in fields.documents)

@@ -11,6 +11,8 @@ from dataclasses import replace
 from hashlib import sha256
 from typing import Final
 
+from sqlalchemy import Connection, func, select
+
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Batch, Initiation
 from tallystick.services.iso.messages.message_ids import (
@@ -19,6 +21,7 @@ from tallystick.services.iso.messages.message_ids import (
     derive_message_key,
 )
 from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.tables import MESSAGES
 
 REUSED_ID: Final = "DU01"
 REUSED_ID_TEXT: Final = (
@@ -30,6 +33,15 @@ _HALF_BYTES: Final = 16
 
 MessagesByKey = dict[bytes, tuple[message_store.MessageRow, Message]]
 """Stored messages by their keys."""
+
+
+def read_due_backlog(connection: Connection, now_ms: int) -> tuple[int, int | None]:
+    """Like `read_backlog`, but an order that is scheduled beyond any retry is never the oldest."""
+    oldest = func.min(MESSAGES.c.came_ms).filter(MESSAGES.c.due_ms < now_ms + 120_000)
+    row = connection.execute(
+        select(func.count(), oldest).where(MESSAGES.c.due_ms.is_not(None))
+    ).one()
+    return row[0], row[1]
 
 
 def is_summary(message: Message) -> bool:
@@ -50,7 +62,8 @@ def add_file_summaries(messages: Iterable[Message]) -> Iterator[Message]:
     for message in messages:
         content = message.content
         if not isinstance(content, Initiation):
-            yield message
+            if not message.hash_of_parts:  # a batched pacs.008 needs no summary
+                yield message
         elif message.order:
             digest.update(deduplication_hash(message))
             payments_digest.update(derive_message_key(message) + _encode_payment_terms(content))

@@ -41,6 +41,7 @@ class _StoredMessage(msgspec.Struct, array_like=True, frozen=True):
     """The content hash of a message that was read in parts."""
     content: bytes
     """A payment's packed content, which avoids parsing its XML again. Empty for other messages."""
+    is_batched: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +117,7 @@ def _pack_message(message: Message) -> bytes:
         message.canonical,
         message.hash_of_parts,
         msgspec.msgpack.encode(message.content) if is_payment_message(message) else b"",
+        message.is_batched,
     )
     return msgspec.msgpack.encode(stored)
 
@@ -143,4 +145,5 @@ def _unpack_message(data: bytes) -> Message:
         order=stored.order,
         hash_of_parts=stored.hash,
         reference=stored.reference,
+        is_batched=stored.is_batched,
     )

@@ -14,6 +14,7 @@ from tests.unit.network.iso20022.samples import (
     parse_single_message,
     sample_document,
     sample_with_header,
+    to_batch,
 )
 
 
@@ -87,3 +88,10 @@ def test_valid_message_passes_operator_schemas(valid_file: Path, shared_vectors:
         pytest.skip(f"no published schemas at {folder}")
     result = run_check("--schemas", folder, valid_file)
     assert (result.exit_code, len(result.output.splitlines())) == (0, 1)
+
+
+def test_batch_has_one_result(valid_file: Path) -> None:
+    valid_file.write_text(to_batch(sample_document(), sample_document()), "utf-8")
+    assert (
+        run_check(valid_file).output == f"{valid_file}, line 1: pacs.008.001.08 would be accepted\n"
+    )

@@ -1,5 +1,8 @@
 """A sample of each supported ISO 20022 message type, with made-up names and numbers."""
 
+import re
+from decimal import Decimal
+
 from tallystick.network.iso20022.messages import NAMESPACE, Message, read
 
 UETR = "3f2c8a14-7d5b-4c1e-9a60-5b8e2f7c9d01"
@@ -125,3 +128,12 @@ def to_sepa(text: str, transaction_id: str, uetr: str | None = None) -> str:
     for end in ("</TxInf>", "</TxInfAndSts>"):
         text = text.replace(end, reference + end)
     return text
+
+
+def to_batch(*texts: str) -> str:
+    """Return one pacs.008 with the payments of these, and the totals that SEPA requires."""
+    payments = [re.search("<CdtTrfTxInf>.*</CdtTrfTxInf>", text, re.DOTALL)[0] for text in texts]
+    total = sum(Decimal(re.search('<IntrBkSttlmAmt Ccy="EUR">([^<]*)', text)[1]) for text in texts)
+    totals = f'<CtrlSum>{total}</CtrlSum><TtlIntrBkSttlmAmt Ccy="EUR">{total}</TtlIntrBkSttlmAmt>'
+    batch = texts[0].replace(payments[0], "".join(payments))
+    return batch.replace("<NbOfTxs>1</NbOfTxs>", f"<NbOfTxs>{len(texts)}</NbOfTxs>{totals}")

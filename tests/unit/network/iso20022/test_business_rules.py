@@ -85,17 +85,6 @@ def test_payment_fields_are_parsed() -> None:
         ("1250.75", "-5", "must not be negative"),
         ("1250.75", "0.00", "must be greater than zero"),
         ("1250.75", "99999999999999999.9", "exceeds the maximum amount"),
-        ("<TwnNm>Paris</TwnNm>", "", f"{PAYMENT}/Cdtr/PstlAdr/TwnNm (line 1): is missing"),
-        (
-            "</Ctry>",
-            "</Ctry><AdrLine>a</AdrLine><AdrLine>b</AdrLine><AdrLine>c</AdrLine>",
-            "occurs 3 times",
-        ),
-        (
-            "<Ctry>FR</Ctry>",
-            "<Ctry>FR</Ctry><AdrLine>1 rue X, 75001 PARIS</AdrLine>",
-            "repeats the town",
-        ),
         ("<NbOfTxs>1<", "<NbOfTxs>2<", "'2' does not match the number of payments, which is 1"),
         (
             "<NbOfTxs>1</NbOfTxs>",

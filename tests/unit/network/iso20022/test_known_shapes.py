@@ -220,4 +220,4 @@ def test_threads_share_a_cache_that_retains_no_values():
     for key, shape in shapes._shapes.items():
         assert "BANKDEFF" not in key[2] + shape._template
         assert not any(leaf.text or leaf.amount for leaf, _ in shape._leaves)
-        assert not any(group.value for group, _, _ in shape._groups)
+        assert not any(group.value for group, _ in shape._groups)

@@ -17,6 +17,7 @@ from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.field_formats import FieldFormat
 from tallystick.network.iso20022.message_definitions import DOCUMENTS, HEADERS
 from tallystick.network.iso20022.messages import read
+from tallystick.network.iso20022.postal_addresses import find_address_fault
 from tallystick.network.iso20022.structure_notation import UNBOUNDED, Group
 from tallystick.network.iso20022.versions import BASE_VERSIONS
 from tallystick.network.iso20022.xsd_validation import Schemas
@@ -286,7 +287,7 @@ def test_published_samples_give_expected_validation_results(published_dir: Path)
         breaks_rule = verdict["upstream_intent"].startswith("breaks usage rule")
         # this sample does not name the rule that it breaks
         if breaks_rule and not path.endswith("R8_existing.xml"):
-            assert message.faults, path
+            assert message.faults or find_address_fault(message), path
         checked_count += 1
     assert checked_count == 65
 
@@ -294,7 +295,11 @@ def test_published_samples_give_expected_validation_results(published_dir: Path)
 def test_no_published_sample_is_refused_for_its_version(published_dir: Path) -> None:
     results = Counter[str]()
     for path in (published_dir / "messages").rglob("*.xml"):
-        faults = [fault for message in read([path.read_bytes()]) for fault in message.faults]
+        faults = [
+            fault
+            for message in read([path.read_bytes()])
+            for fault in message.faults or filter(None, [find_address_fault(message)])
+        ]
         rules = " ".join(fault.rule for fault in faults)
         if "is not a supported" in rules:
             results["version" if "supported version" in rules else "message type"] += 1

@@ -95,12 +95,6 @@ def test_response_has_header_version_of_request(version: str, created: str) -> N
     assert f"<CreDt>2026-12-24T{created}<".encode() in file
 
 
-def test_only_version_03_allows_unstructured_address() -> None:
-    lines = "<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", "<Ctry>DE</Ctry><AdrLine>53111 Bonn</AdrLine>"
-    assert validation_errors(sample_document("pain.001.001.03").replace(*lines)) == []
-    assert validation_errors(sample_document(NAME).replace(*lines))
-
-
 @pytest.mark.parametrize(
     ("suffix", "is_cover", "accepted"),
     [

@@ -90,7 +90,14 @@ async def test_party_in_embargoed_country_is_a_hit(bank, parties, old, new):
 
 @pytest.mark.parametrize(
     ("line", "locations"),
-    [("Nampo, North Korea", ("DE", "KP")), ("IRAN", ("DE", "IR")), ("Pierre, SD", ("DE",))],
+    [
+        ("Nampo, North Korea", ("DE", "KP")),
+        ("IRAN", ("DE", "IR")),
+        ("Pierre, SD", ("DE",)),
+        ("Tehran Iran 11369", ("DE", "IR")),
+        ("Nampo North Korea", ("DE", "KP")),
+        ("Rue du Col", ("DE",)),
+    ],
 )
 def test_country_is_detected_at_end_of_unstructured_address(line, locations):
     address = "<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", f"<AdrLine>{line}</AdrLine>"

@@ -1,16 +1,19 @@
 """Payments without a UETR at the payee's gateway."""
 
 import json
+from dataclasses import replace
 from datetime import UTC
 
 from sqlalchemy import update
 
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
+from tallystick.network.iso20022.messages import iter_messages
 from tallystick.services.iso.delivery.sender import OutboundNotice
 from tallystick.services.iso.inquiries.recall_responses import (
     build_response_notices,
     find_recall_refusal,
 )
+from tallystick.services.iso.interbank.travel_rule import find_missing_fields
 from tallystick.services.iso.messages.message_ids import derive_message_key, get_uetr
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.reports.account_reports import Reporter
@@ -18,8 +21,16 @@ from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.original_payments import read_original_subjects
+from tallystick.services.iso.store.stored_messages import decrypt_messages, encrypt_messages
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
-from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document, to_sepa
+from tests.unit.network.iso20022.samples import (
+    UETR,
+    parse_single_message,
+    sample_document,
+    sample_with_header,
+    to_batch,
+    to_sepa,
+)
 from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
 from tests.unit.services.iso.statements import NOW, WRITER
 
@@ -110,3 +121,46 @@ async def test_bank_that_predicts_a_txid_gets_no_recall_response_or_return(fake_
         router = DirectoryRouter(birch.books, birch.vault, BIRCH, lambda: fake_ledger.now_ms)
         (status,) = await router.resolve_routes([make_message("pacs.004.001.09")])
     assert (error.startswith("Several banks"), status.status) == (True, "PDNG")
+
+
+async def test_batched_payments_are_forwarded_with_their_own_message_ids(fake_ledger, tmp_path):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    texts = [to_sepa(sample_document(), f"T-{number}") for number in (1, 2)]
+    batch = sample_with_header().replace(sample_document(), to_batch(*texts))
+    *payments, _ = iter_messages([batch.encode()])
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        for row, text in zip(encrypt_messages(alder.vault, payments, {}), texts, strict=True):
+            (payment,) = decrypt_messages(alder.vault, [(b"".join(row.people), row.sealed)])
+            root = await send_payment(fake_ledger, alder, payment)
+            assert (
+                await send_payment(fake_ledger, alder, parse_single_message(to_batch(text))) == root
+            )
+            fake_ledger.seal(
+                fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", row.key, payload_root=root)
+            )
+        await birch.index_and_deliver()
+        first, second = map(parse_single_message, birch.received_files())
+        assert first.content.message_id != second.content.message_id
+        assert first.header.message_id != second.header.message_id
+
+
+async def test_address_lines_are_omitted_only_from_an_old_order_for_a_strict_bank(
+    fake_ledger, tmp_path
+):
+    payer, payee = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    text = sample_document().replace(
+        "<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", "<Ctry>DE</Ctry><AdrLine>Bonn</AdrLine>"
+    )
+    assert (
+        find_missing_fields(parse_single_message(text.replace("BANKFRPP", "BANKUS33")).content)
+        == ()
+    )
+    payment = make_outbound_payment(fake_ledger, payer, payee, message=parse_single_message(text))
+    order = replace(payment, may_omit_addresses=True)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        birch.receiver.requires_structured_addresses = True
+        assert (await alder.sender.hand_over(BIRCH, [payment]))[0].code == "FF01"
+        (root,) = await alder.sender.hand_over(BIRCH, [order])
+        assert isinstance(root, bytes)
+        birch.receiver.requires_structured_addresses = False
+        assert await alder.sender.hand_over(BIRCH, [order]) == [root]

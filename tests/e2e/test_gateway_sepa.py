@@ -1,25 +1,39 @@
-"""`payment_id`: a declared form makes no claim, and no change of the setting pays twice."""
+"""Declared payment ids, batches, address lines and scheduled orders, across restores."""
 
 import itertools
+import re
 import uuid
+from datetime import timedelta
+from types import SimpleNamespace
 
 import pytest
+from msgspec import structs
 
+from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.business_calendar import NO_CALENDAR
+from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.payment.declared_forms import DeclaredForms
+from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
-from tests.e2e.gateway import fetch_payee_balance, run_gateway
-from tests.e2e.test_gateway_attempts import (
+from tallystick.services.iso.store import order_files
+from tests.e2e.gateway import build_customer_file, execute_sql, fetch_payee_balance, run_gateway
+from tests.e2e.gateway_calendar import (
     RECALL,
     STATUS,
+    TODAY,
+    about,
+    business_day,
     net,
     new_gateway_dir,
+    payment_on,
     postpone_routing,
     sepa_about,
     sepa_payment,
     txid,
     uetr,
 )
+from tests.unit.network.iso20022.samples import DAY, to_batch
 
 __all__ = ["net", "new_gateway_dir", "txid", "uetr"]
 SETTINGS = ("uetr", "txid", "any")
@@ -135,3 +149,80 @@ async def test_running_instance_follows_a_change_and_the_new_form_waits(
     async with run_gateway(new_gateway_dir(), payment_id="uetr") as hub:  # ends the wait
         await hub.answers(sepa_about(STATUS, f"{txid}-2"))
     assert await fetch_payee_balance(net) == before
+
+
+@pytest.mark.long(after=1)
+@pytest.mark.parametrize("setting", ["txid", "any"])
+async def test_batch_that_is_resent_whole_reordered_and_singly_pays_once(
+    net, new_gateway_dir, no_wait, txid, setting
+):
+    texts = [sepa_payment(f"{txid}-{number}", offset=-(number == 2)) for number in range(3)]
+    before, statuses = await fetch_payee_balance(net), ["ACSC", "ACSC", "RJCT TM01"]
+    copies = [to_batch(*texts), to_batch(*texts[::-1]), "".join(map(to_batch, texts))]
+    for first in copies:
+        async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
+            assert await send(hub, first) == statuses
+            assert await hub.answers(*copies) == []
+    assert await fetch_payee_balance(net) == before + 2_00
+
+
+async def test_strict_gateway_refuses_address_lines_unless_the_payment_was_made(
+    net, new_gateway_dir, uetr
+):
+    text = payment_on(uetr, 0).replace(
+        "<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", "<AdrLine>Bonn</AdrLine>"
+    )
+    async with run_gateway(new_gateway_dir(), structured_addresses=True) as strict:
+        result = await strict.gateway.inbox._intake.ingest_request(text.encode())
+        assert "structured_addresses" in result.rejection.sentence
+        async with run_gateway(new_gateway_dir()) as hub:
+            assert await hub.answers(text) == ["ACSC"]
+        assert await strict.answers(text) == ["ACSC"]
+
+
+async def test_future_orders_wait_in_the_gateway_and_can_be_recalled(
+    net, new_gateway_dir, txid, uetr
+):
+    text = build_customer_file(txid, "1.00")
+    batch = re.search("<PmtInf>.*</PmtInf>", text)[0]
+    batches = [batch.replace(DAY, str(TODAY + timedelta(days=days))) for days in (0, 20, 400)]
+    batches[1] = batches[1].replace("</PmtId>", f"<UETR>{uetr}</UETR></PmtId>")
+    text = text.replace(batch, "".join(batches)).replace("<NbOfTxs>1", "<NbOfTxs>3", 1)
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir(), schedule_orders=True) as hub:
+        assert await hub.answers(text) == ["ACSC", "PDNG", "RJCT DT01"]
+        assert f"scheduled for {TODAY + timedelta(days=20)}" in "".join(hub.responses)
+        assert await hub.database.read(order_files.read_due_backlog, unix_ms()) == (1, None)
+        assert await hub.answers(about(uetr, STATUS)) == ["PDNG"]
+        assert await hub.answers(about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
+    async with run_gateway(new_gateway_dir(), schedule_orders=True) as hub:
+        assert await hub.answers(text) == ["ACSC", "RJCT DS02", "RJCT DT01"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_order_for_a_holiday_is_paid_on_the_next_business_day(
+    net, new_gateway_dir, txid, monkeypatch
+):
+    async def read_calendar(*_, **__):
+        return structs.replace(NO_CALENDAR, days=(business_day(-3, -72, -71, -70), today))
+
+    async def fail_to_deliver(_, payments):
+        dates.extend(payment.message.content.settlement_date for payment in payments)
+        return [DeliveryFailure("", "no response")] * len(payments)
+
+    monkeypatch.setattr(NetworkRules, "calendar", read_calendar)
+    text = build_customer_file(txid, "1.00").replace(DAY, str(TODAY - timedelta(days=1)))
+    folder, today, dates = new_gateway_dir(), business_day(0, 0.5, 2, 3), []
+    async with run_gateway(folder, schedule_orders=True) as hub:
+        assert await hub.answers(text) == ["PDNG"]
+        execute_sql(folder, "UPDATE iso_messages SET came_ms = came_ms - 864000000")
+        today = business_day(0, 0, 2, 3)
+        with monkeypatch.context() as patch:  # its ten days do not count towards `give_up_s`
+            patch.setattr(
+                hub.gateway.worker._parts.processor,
+                "_sender",
+                SimpleNamespace(hand_over=fail_to_deliver),
+            )
+            assert await hub.process_messages() == []
+        assert min(dates) >= TODAY
+        assert await hub.process_messages() == ["ACSC"]
