@@ -7,9 +7,10 @@ from tallystick.node.core.proposals import leader_monitor, waiting_time
 from tallystick.node.core.proposals.leader_monitor import LeaderMonitor
 from tallystick.node.core.round_trip import RoundTripMeter
 from tallystick.node.core.sync.catch_up import CatchUp
-from tests.mutants.killers import make_seed_killer, make_test_killer
+from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.sim import test_backlogs, test_latency
+from tests.unit.node.core.sync import test_catch_up
 
 
 @mutant(make_test_killer(test_latency.test_leader_that_hides_behind_junk_is_replaced))
@@ -113,7 +114,7 @@ def backlog_is_not_announced(patch):
     patch.setattr(LeaderMonitor, "on_probe", lambda *_: None)
 
 
-@mutant(make_seed_killer(800_197))
+@mutant(make_test_killer(test_catch_up.test_silent_peer_is_passed_over_quickly_in_a_new_view))
 def new_view_waits_for_a_silent_peer(patch):
     """Let a deposed leader withhold blocks for a whole view timeout, which deposes the next one."""
     patch.setattr(CatchUp, "on_view_entered", lambda *_: None)

@@ -172,7 +172,7 @@ def test_long_hidden_backlog_does_not_depose_the_leader():
     """The followers hold only the last transaction of the backlog, and other banks keep paying."""
 
     def flood(strategist, _height):
-        raws = [strategist._make_flood_transaction() for _ in range(60)]
+        raws = [strategist._make_flood_transaction() for _ in range(120)]
         strategist.forward(raws, [0])
         strategist.forward(raws[-1:], [1, 2])
 

@@ -372,3 +372,16 @@ def test_unanswered_request_does_not_shorten_next_deadline(
     assert catch_up.next_request(now_ms, [NodeId(0)]) is None
     assert catch_up.deadline_ms == now_ms + REQUEST_DELAY_MS
     assert catch_up.next_request(now_ms + REQUEST_DELAY_MS, [NodeId(0)]) is not None
+
+
+def test_silent_peer_is_passed_over_quickly_in_a_new_view():
+    cluster = ReplicaNetwork()
+    cluster.submit_one(0, cluster.issue())
+    catch_up, peers = CatchUp(Ledger(cluster.genesis, MemoryStore())), [NodeId(0), NodeId(1)]
+    catch_up.set_target(cluster.get_replica(0).ledger.blocks.certificate, 1_000)
+    silent_peer, _ = catch_up.next_request(2_000, peers)
+    assert catch_up.next_request(2_200, peers) is None
+    catch_up.on_view_entered(2_200)
+    request = catch_up.next_request(2_200, peers)
+    assert request is not None
+    assert request[0] != silent_peer
