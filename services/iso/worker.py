@@ -35,7 +35,7 @@ from tallystick.services.iso.payment.payment_attempts import (
 )
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
-from tallystick.services.iso.scheduler import BATCH_SIZE, Lane
+from tallystick.services.iso.scheduler import BATCH_SIZE, SLOW_BATCH_S, Lane
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
@@ -103,7 +103,9 @@ class GatewayWorker:
         """
         self._parts = parts
         self._open_after_ms = open_after_ms
-        self._ordinary = Lane[PaymentWithRow](poll_s=0.0)
+        # A queued message must start before its reservation ends and another instance takes it.
+        wait_s_max = 0.8 * CLAIM_MS / 1_000 if parts.shared_account else SLOW_BATCH_S
+        self._ordinary = Lane[PaymentWithRow](wait_s_max, poll_s=0.0)
         self._urgent = Lane[PaymentWithRow](wait_s_max=0.2)
         self._wakeups = {self._ordinary: asyncio.Event(), self._urgent: asyncio.Event()}
         self._reserved: list[int] = []
