@@ -9,7 +9,7 @@ banks run and one after, because a shared machine's speed drifts.
 Every payment has a UETR, a TxId, addresses, a remittance text, and two names that neither bank has
 seen. With --known-parties, one debtor pays the creditors of the warm-up, without a TxId or a text.
 
-CPU time is measured at full load, and at two payments a second, where each is a batch of its own.
+CPU time is measured at full load, and at two payments a second, where each is a separate batch.
 
 The channel `instant` posts instant payments, which the payee's hub accepts immediately. One is
 complete when the payee's hub also has ACSC. At most 300 are in flight, because they cannot wait.

@@ -1,6 +1,6 @@
 """Finds the strings of a large collection that equal, start with or resemble a query.
 
-`_name_search.c` computes the edit distances of 512 strings at once, with one bit for each. If it
+`_name_search.c` computes the edit distances of 512 strings together, with one bit for each. If it
 was not compiled, rapidfuzz compares the strings that share enough letters with the query.
 """
 
