@@ -211,7 +211,7 @@ class ReceivedOffers:
         return bool(times_ms) and max(times_ms.values()) <= deadline_ms
 
     def _find_ambiguous(self, connection: Connection, new: Mapping[Key, PaymentIds]) -> list[Key]:
-        """Return the new offers whose answers could not be told from those of undecided ones."""
+        """Return the new offers whose answers could be mistaken for those of undecided ones."""
         used = set(self._index_undecided(connection, new.values()) if new else ())
         ambiguous = []
         for key, ids in new.items():

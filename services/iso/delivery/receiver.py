@@ -43,6 +43,10 @@ from tallystick.services.iso.delivery.account_check import (
 )
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.first_copy import extract_copy_fields
+from tallystick.services.iso.delivery.history_check import (
+    reject_repeated_transactions,
+    reject_unsettled_notices,
+)
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.delivery.received_offers import ReceivedOffers, to_plain_message
 from tallystick.services.iso.delivery.sender import InterbankSender
@@ -70,15 +74,11 @@ from tallystick.services.iso.interbank.message_validation import (
     validate_notice,
 )
 from tallystick.services.iso.messages.data_subjects import SubjectsByUetr
-from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.messages.payment_log import log_payment
-from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.screening.delivery_gate import InboundMessage
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
-from tallystick.services.iso.store.interbank_tables import PASSED
-from tallystick.services.iso.store.message_index import find_payments_with_uetr
 from tallystick.services.iso.store.offer_store import Offer
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.personal_data.vault import Vault
@@ -92,11 +92,6 @@ CONCURRENT_READS_MAX: Final = 32
 READ_TIMEOUT_S: Final = 15.0
 """Timeout for reading one envelope."""
 TOO_LARGE: Final = f"the envelope exceeds the limit of {bounds.ENVELOPE_BYTES_MAX} bytes"
-NOT_INDEXED: Final = "the gateway is still indexing its stored messages; retry later"
-REPEATED_TRANSACTION: Final = (
-    "The payee's bank has received this TxId with a UETR. Do not pay again. Request the status of "
-    "that UETR with a pacs.028."
-)
 BACKLOG_FULL: Final = (
     "too many messages from the sending bank are still waiting for their payments; retry later"
 )
@@ -300,8 +295,8 @@ class EnvelopeReceiver:
                 snapshot, sender, self._own_agent, payments, self._directory
             )
         rejections |= find_account_mismatches(snapshot, sender, bank, payments, self._directory)
-        rejections |= _reject_repeated_transactions(connection, self._vault, sender, payments)
-        rejections |= _reject_unsettled_notices(connection, sender, notices)
+        rejections |= reject_repeated_transactions(connection, self._vault, sender, payments)
+        rejections |= reject_unsettled_notices(connection, sender, notices)
         payments = [payment for payment in payments if payment[0].payment not in rejections]
         offers, refusals = self._offers.check(snapshot, sender, payments, deadlines_ms)
         rejections |= refusals
@@ -435,58 +430,6 @@ def _log_results(bank: int, batch: Batch, rejections: dict[bytes, RejectedMessag
         else:
             event = "incoming message rejected" if rejection.code else "incoming message deferred"
             log_payment(event, payment.payment, bank=bank, reason=rejection.code)
-
-
-def _reject_repeated_transactions(
-    connection: Connection,
-    vault: Vault,
-    sender: int,
-    payments: Sequence[tuple[AnnouncedPayment, Message]],
-) -> dict[bytes, RejectedMessage]:
-    """Reject payments without a UETR whose `TxId` the same bank has sent with one.
-
-    The payer's gateway cannot detect them if an earlier release paid and its store was then lost.
-    """
-    stored = find_payments_with_uetr(connection, vault, PASSED, [item[1] for item in payments])
-    used_uetrs = {
-        derive_transaction_uetr(message.content)
-        for key, message in (stored or {}).items()
-        if interbank_store.decode_key(key).bank == sender
-    }
-    reason = ("", NOT_INDEXED) if stored is None else ("AM05", REPEATED_TRANSACTION)
-    return {
-        item.payment: build_rejection(item.payment, *reason)
-        for item, message in payments
-        if lacks_uetr(message) and (stored is None or get_uetr(message) in used_uetrs)
-    }
-
-
-def _reject_unsettled_notices(
-    connection: Connection, sender: int, notices: Sequence[Notice]
-) -> dict[bytes, RejectedMessage]:
-    """Reject notices about payments that have not settled between the two banks.
-
-    A recall refers to a payment from the sender, and its response (camt.029) to a payment to it.
-    """
-    payment_keys = [
-        Key(
-            Side.SENT if notice.name.startswith("camt.029") else Side.RECEIVED, sender, notice.about
-        )
-        for notice in notices
-    ]
-    stored_rows = interbank_store.fetch_rows(connection, payment_keys)
-    rejections = {}
-    for notice, key in zip(notices, payment_keys, strict=True):
-        row = stored_rows.get(key)
-        if row is None or row.root == ZERO:
-            rejections[bytes(notice.notice)] = build_rejection(
-                notice.notice, "NOOR", "no such payment was exchanged between the two banks"
-            )
-        elif row.state is not State.ENDED:
-            rejections[bytes(notice.notice)] = build_rejection(
-                notice.notice, "", "the original payment has not settled yet"
-            )
-    return rejections
 
 
 def _build_new_message(

@@ -42,11 +42,7 @@ from tallystick.services.iso.payment.approval_requests import PaymentApprovals, 
 from tallystick.services.iso.payment.approval_stage import ApprovalStage
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
-from tallystick.services.iso.payment.duplicate_check import (
-    CONCURRENT_LOOKUPS_MAX,
-    DuplicateCheck,
-    EarlierTransaction,
-)
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
 from tallystick.services.iso.payment.early_payments import should_accept_early
 from tallystick.services.iso.payment.file_claims import FileClaims
 from tallystick.services.iso.payment.instant_payments import InstantPayments
@@ -398,7 +394,7 @@ class PaymentProcessor:
         others = [item for item in routed if not (is_foreign and item.terms.deadline_ms)]
 
         async def send_messages() -> None:
-            ready, stopped = await self._reserve_returns(others)
+            ready, stopped = await self._ledger.returns.reserve_all(others)
             results: SendResults = {}
             unsent = [payment for payment in ready if not payment.approval]
             if self._sender is not None and is_foreign and unsent:
@@ -458,30 +454,6 @@ class PaymentProcessor:
                 self._ledger.instant.submit(self._submitter, stored, report, transactions),
             ]
         )
-
-    async def _reserve_returns(
-        self, routed: Sequence[RoutedPayment]
-    ) -> tuple[list[RoutedPayment], list[tuple[PaymentWithRow, Verdict]]]:
-        """Reserve the amount of each payment return (pacs.004) against its original payment. Return
-        the payments that may proceed, and the blocked returns with their statuses.
-        """
-        ready = [payment for payment in routed if payment.route.original is None]
-        returns = [
-            (payment, payment.route.original) for payment in routed if payment.route.original
-        ]
-        stopped = []
-        for start in range(0, len(returns), CONCURRENT_LOOKUPS_MAX):
-            batch = returns[start : start + CONCURRENT_LOOKUPS_MAX]
-            reserve = self._ledger.returns.reserve
-            results = await asyncio.gather(
-                *(reserve(item.row.key, original, item.amount) for item, original in batch)
-            )
-            for (payment, _), verdict in zip(batch, results, strict=True):
-                if verdict is None:
-                    ready.append(payment)
-                else:
-                    stopped.append(((payment.row, payment.message), verdict))
-        return ready, stopped
 
     async def _deliver_messages(
         self, sender: PaymentMessageSender, bank: int, routed: Sequence[RoutedPayment]

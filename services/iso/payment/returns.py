@@ -12,6 +12,8 @@ claim in its own account, and reads the other's claims afterwards, so the later 
 earlier one (`wallet.payment_requests.refund_claims`).
 """
 
+import asyncio
+from collections.abc import Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -28,8 +30,9 @@ from tallystick.services.iso.messages.payment_status import (
     gateway_rejection_status,
 )
 from tallystick.services.iso.payment.books_progress import wait_for_result
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.duplicate_check import CONCURRENT_LOOKUPS_MAX, DuplicateCheck
 from tallystick.services.iso.payment.payment_lookup import SettledPayment, find_indexed_use
+from tallystick.services.iso.payment.payment_routes import PaymentWithRow
 from tallystick.services.iso.payment.refusal_markers import RECORD_TIMEOUT_S
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.wallet.client import Wallet
@@ -83,6 +86,29 @@ class ReturnReserver:
         self._books = books
         self._wallet = wallet
         self._duplicate_check = before
+
+    async def reserve_all(
+        self, routed: Sequence[RoutedPayment]
+    ) -> tuple[list[RoutedPayment], list[tuple[PaymentWithRow, Verdict]]]:
+        """Reserve the amount of each payment return (pacs.004) against its original payment. Return
+        the payments that may proceed, and the blocked returns with their statuses.
+        """
+        ready = [payment for payment in routed if payment.route.original is None]
+        returns = [
+            (payment, payment.route.original) for payment in routed if payment.route.original
+        ]
+        stopped = []
+        for start in range(0, len(returns), CONCURRENT_LOOKUPS_MAX):
+            batch = returns[start : start + CONCURRENT_LOOKUPS_MAX]
+            results = await asyncio.gather(
+                *(self.reserve(item.row.key, original, item.amount) for item, original in batch)
+            )
+            for (payment, _), verdict in zip(batch, results, strict=True):
+                if verdict is None:
+                    ready.append(payment)
+                else:
+                    stopped.append(((payment.row, payment.message), verdict))
+        return ready, stopped
 
     async def reserve(self, id_: bytes, original: SettledPayment, amount: Amount) -> Verdict | None:
         """Reserve the amount of a payment return against the original payment. Return None if it

@@ -1,0 +1,76 @@
+"""Checks incoming messages against those that the two banks have exchanged before."""
+
+from collections.abc import Sequence
+from typing import Final
+
+from sqlalchemy import Connection
+
+from tallystick.network.iso20022.messages import Message
+from tallystick.network.wire.digest import ZERO
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice, RejectedMessage
+from tallystick.services.iso.interbank.message_validation import build_rejection
+from tallystick.services.iso.messages.message_ids import get_uetr
+from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
+from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.interbank_store import Key, Side, State
+from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.message_index import find_payments_with_uetr
+from tallystick.services.personal_data.vault import Vault
+
+NOT_INDEXED: Final = "the gateway is still indexing its stored messages; retry later"
+REPEATED_TRANSACTION: Final = (
+    "The payee's bank has received this TxId with a UETR. Do not pay again. Request the status of "
+    "that UETR with a pacs.028."
+)
+
+
+def reject_repeated_transactions(
+    connection: Connection,
+    vault: Vault,
+    sender: int,
+    payments: Sequence[tuple[AnnouncedPayment, Message]],
+) -> dict[bytes, RejectedMessage]:
+    """Reject payments without a UETR whose `TxId` the same bank has sent with one.
+
+    The payer's gateway cannot detect them if an earlier release paid and its store was then lost.
+    """
+    stored = find_payments_with_uetr(connection, vault, PASSED, [item[1] for item in payments])
+    used_uetrs = {
+        derive_transaction_uetr(message.content)
+        for key, message in (stored or {}).items()
+        if interbank_store.decode_key(key).bank == sender
+    }
+    reason = ("", NOT_INDEXED) if stored is None else ("AM05", REPEATED_TRANSACTION)
+    return {
+        item.payment: build_rejection(item.payment, *reason)
+        for item, message in payments
+        if lacks_uetr(message) and (stored is None or get_uetr(message) in used_uetrs)
+    }
+
+
+def reject_unsettled_notices(
+    connection: Connection, sender: int, notices: Sequence[Notice]
+) -> dict[bytes, RejectedMessage]:
+    """Reject notices about payments that have not settled between the two banks.
+
+    A recall refers to a payment from the sender, and its response (camt.029) to a payment to it.
+    """
+    payment_keys = [
+        Key(
+            Side.SENT if notice.name.startswith("camt.029") else Side.RECEIVED, sender, notice.about
+        )
+        for notice in notices
+    ]
+    stored_rows = interbank_store.fetch_rows(connection, payment_keys)
+    rejections = {}
+    for notice, key in zip(notices, payment_keys, strict=True):
+        row = stored_rows.get(key)
+        if row is None or row.root == ZERO:
+            rejections[bytes(notice.notice)] = build_rejection(
+                notice.notice, "NOOR", "no such payment was exchanged between the two banks"
+            )
+        elif row.state is not State.ENDED:
+            rejections[bytes(notice.notice)] = build_rejection(
+                notice.notice, "", "the original payment has not settled yet"
+            )
+    return rejections

@@ -1,0 +1,279 @@
+"""The payee's side of instant payments, on a ledger whose block times the test chooses."""
+
+import asyncio
+import copy
+import uuid
+from dataclasses import replace
+
+import pytest
+from sqlalchemy import delete
+
+from tallystick.network.iso20022.message_proof import verify_message
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.verifier import Verifier
+from tallystick.services.books.database.gap_tables import Gap
+from tallystick.services.iso.delivery.message_proofs import prove
+from tallystick.services.iso.delivery.offer_sender import OfferSender
+from tallystick.services.iso.interbank.envelope import AWAITS_ANSWER, OFFER_DEFERRED
+from tallystick.services.iso.messages.message_ids import derive_message_key
+from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.screening.delivery_gate import find_withheld
+from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.interbank_store import Key, Row, Side
+from tallystick.services.iso.store.interbank_tables import OFFERS
+from tests.books.dialects import DATABASES
+from tests.books.ledgers import ALDER, BIRCH
+from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
+from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
+from tests.unit.services.iso.delivery.test_lost_messages import lose_messages
+from tests.unit.services.iso.instant_samples import (
+    build_answer,
+    build_instant,
+    build_investigation,
+    summarize,
+)
+
+
+class Payment:
+    """One payment from Alder to Birch. The test plays Alder's worker and Birch's hub."""
+
+    def __init__(self, banks, edit=lambda text: text, lead_ms=0):
+        self.alder, self.birch = banks
+        self.ledger, self.uetr = self.alder.fake_ledger, str(uuid.uuid4())
+        self.deadline_ms = self.ledger.now_ms + lead_ms + 8_000
+        message = parse_single_message(edit(build_instant(self.uetr, self.deadline_ms - 8_000)))
+        self.key = Key(Side.RECEIVED, ALDER, derive_message_key(message))
+        self.accounts = [self.ledger.get_root_holder(bank) for bank in (ALDER, BIRCH)]
+        terms = {"payment": self.key.id, "until_ms": self.deadline_ms, "message": message}
+        self.outbound = make_outbound_payment(self.ledger, *self.accounts, **terms)
+
+    async def offer(self):
+        (reply,) = await self.alder.offer_sender.send_payments(BIRCH, [self.outbound])
+        if row := (await self.birch.database.read(interbank_store.fetch_rows, [self.key])).get(
+            self.key
+        ):
+            self.root = row.root  # which the payer can compute from its own salt
+        if isinstance(reply, Row):
+            await self.alder.database.write(interbank_store.upsert_rows, [reply])
+        return "acknowledged" if isinstance(reply, Row) else reply.code or reply.message
+
+    async def answer(self, *status, text=None, at=None):
+        report = parse_single_message(text or build_answer(self.uetr, *status)).content
+        await (at or self.birch).offers.record_answers([report])
+
+    def pay(self, late_ms=-3_000, is_honest=True, amount_minor=1250_75):
+        terms = amount_minor, "EUR", self.key.id, self.deadline_ms * is_honest, self.root
+        return self.seal(late_ms, self.ledger.make_transfer(*self.accounts, *terms))[0].status
+
+    def seal(self, late_ms, *transactions):
+        self.ledger.now_ms = self.deadline_ms + late_ms - 500
+        return self.ledger.seal(*transactions)
+
+    async def fetch(self):
+        """Let Birch's gateway work, and return what its hub then gets."""
+        birch, texts = self.birch, []
+        for _ in range(2):
+            await birch.index_and_deliver()
+            await birch.statuses.report_due()
+        for kind in ("offers", "received"):
+            messages = await birch.outbox.fetch(kind, 100)
+            assert await birch.outbox.acknowledge([entry.id for entry in messages]) == len(messages)
+            texts += [
+                summarize(data.decode()) if kind == "offers" else kind for data in messages.values()
+            ]
+        return texts
+
+    async def investigate(self, *agents):
+        request = build_investigation(self.uetr, self.deadline_ms - 8_000, *agents)
+        (asked,) = parse_single_message(request).content.payments
+        await self.birch.index()
+        verdict = await self.birch.books.run_query(self.birch.statuses.find_status, asked)
+        return verdict and verdict.status
+
+
+@pytest.fixture(params=DATABASES)
+def store(request):
+    return "" if request.param == "sqlite" else request.getfixturevalue("server").create_database()
+
+
+@pytest.fixture
+async def banks(fake_ledger, tmp_path, store):
+    async with open_gateways(
+        tmp_path, fake_ledger, ALDER, BIRCH, stores=("", store), sharded=True
+    ) as (alder, birch):
+        birch.is_instant, birch.uses_folders = True, False
+        birch.start()
+        alder.offer_sender = OfferSender(
+            alder.sender._own, alder.descriptors, alder.database, alder.vault
+        )
+        yield alder, birch
+        await alder.offer_sender.close()
+
+
+async def accept(banks):
+    payment = Payment(banks)
+    assert [await payment.offer(), await payment.offer()] == [AWAITS_ANSWER] * 2
+    assert await payment.fetch() == ["offer"]
+    await payment.answer()
+    assert await payment.offer() == "acknowledged"
+    return payment
+
+
+async def test_deadline_is_inclusive_and_only_blocks_decide(banks):
+    payment = await accept(banks)
+    payment.seal(-1)
+    payment.ledger.now_ms += 7_200_000  # an outage, with the payment in a prepared block
+    assert (await payment.fetch(), await payment.investigate()) == ([], "PDNG")
+    assert payment.pay(late_ms=0) == Status.SETTLED
+    payment.seal(7_200_000)
+    assert (await payment.fetch(), await payment.investigate()) == (["ACSC", "received"], "ACSC")
+    for bank in banks:
+        await bank.index()
+        proof = await bank.books.run_query(prove, bank.vault, [payment.key.id])
+        assert verify_message(Verifier(payment.ledger.genesis), proof).ok
+
+    payment = await accept(banks)
+    payment.seal(0)
+    assert await payment.fetch() == []
+    assert payment.pay(late_ms=1) == Status.EXPIRED
+    assert (await payment.fetch(), await payment.investigate()) == (["RJCT AB03"], "RJCT")
+
+
+async def test_gap_justifies_no_rejection_even_if_accepted(banks):
+    payment = await accept(banks)
+    payment.seal(5_000)
+    await payment.birch.index()
+
+    def decide(snapshot, begin_ms):
+        gap = Gap(2, 2, payment.deadline_ms + begin_ms, payment.deadline_ms + 4_000, 0, True)
+        return list(payment.birch.statuses._decide_offers(replace(snapshot, gaps=(gap,))))
+
+    assert await payment.birch.books.run_query(decide, -1) == []
+    assert await payment.birch.books.run_query(decide, 1) == ["RJCT"]
+
+
+async def test_offer_needs_the_setting_and_a_current_deadline(banks):
+    for lead_ms, reply in {
+        -7_001: "AB06",
+        -7_000: AWAITS_ANSWER,
+        2_000: AWAITS_ANSWER,
+        2_001: "DT01",
+    }.items():
+        assert await Payment(banks, lead_ms=lead_ms).offer() == reply
+    payment = Payment(banks)
+    payment.outbound = replace(payment.outbound, until_ms=payment.deadline_ms + 1)
+    assert await payment.offer() == "FF01"
+    payment.birch.offers.is_enabled = False
+    assert await Payment(banks).offer() == "CNOR"
+
+
+async def test_late_answer_changes_nothing_and_status_awaits_the_hub(banks):
+    payment = Payment(banks)
+    await payment.offer()
+    payment.ledger.now_ms += 7_001
+    await payment.answer()
+    assert (await payment.offer(), await payment.fetch()) == ("AB05", [])
+    for hours in (2, 4):  # messages expire, first before the status and then after it
+        payment.seal(hours * 3_600_000)
+        await payment.birch.index_and_deliver()
+        await payment.birch.statuses.report_due()
+    assert await payment.fetch() == ["RJCT AB05"]
+
+
+async def test_first_answer_and_one_status_win_between_instances(banks):
+    other = copy.copy(banks[1])
+    other.start()
+    payment = Payment(banks)
+    await payment.offer()
+    await asyncio.gather(payment.answer("RJCT", "AC04"), payment.answer("RJCT", "AC06", at=other))
+    code = await payment.offer()
+    payment.birch.start()
+    await payment.answer()
+    assert await payment.offer() == code in ("AC04", "AC06")
+    payment.seal(1)
+    await payment.birch.index()
+    assert (
+        sum(await asyncio.gather(*(bank.statuses.report_due() for bank in (other, banks[1])))) == 1
+    )
+    assert await payment.fetch() == [f"RJCT {code}"]
+
+
+async def test_answers_as_hubs_write_them(banks):
+    replies = dict.fromkeys(("ACTC", "ACWP"), "acknowledged") | {"PDNG": AWAITS_ANSWER}
+    replies |= {f"RJCT {code}": "MS03" for code in ("", "TM01", "ED05", "AM05", "AG03")}
+    for answer, reply in replies.items():
+        await (payment := Payment(banks)).offer()
+        await payment.answer(*answer.split())
+        assert await payment.offer() == reply, answer
+
+    first = Payment(banks, lambda text: text.replace("<UETR>", "<TxId>T-1</TxId><UETR>"))
+    second = Payment(
+        banks, lambda text: text.replace("<UETR>", "<TxId>T-1</TxId><UETR>").replace("E-1", "E-2")
+    )
+    assert [await first.offer(), await second.offer()] == [AWAITS_ANSWER, OFFER_DEFERRED]
+    group = "<OrgnlMsgId>M-0</OrgnlMsgId><OrgnlMsgNmId>pacs.008</OrgnlMsgNmId><GrpSts>ACCP</GrpSts>"
+    text = build_answer(UETR).replace(
+        f"<OrgnlUETR>{UETR}</OrgnlUETR><TxSts>ACCP</TxSts>", "<OrgnlTxId>T-1</OrgnlTxId>"
+    )
+    text = text.replace("</GrpHdr>", f"</GrpHdr><OrgnlGrpInfAndSts>{group}</OrgnlGrpInfAndSts>")
+    await first.answer(text=text)
+    assert await first.offer() == "acknowledged"
+    first.pay()
+    await first.fetch()
+    await second.offer()
+    await first.answer(text=text)
+    assert await second.offer() == AWAITS_ANSWER
+
+
+async def test_late_or_refused_payment_is_unapplied_and_returnable(banks):
+    birch = banks[1]
+    for answer, late_ms, status in ("ACCP", 1, "RJCT AB03"), ("RJCT AC04", -3_000, "RJCT AC04"):
+        await (payment := Payment(banks)).offer()
+        await payment.answer(*answer.split())
+        assert payment.pay(late_ms, is_honest=False) == Status.SETTLED
+        assert await birch.database.read(find_withheld, BIRCH, [payment.key])
+        assert await payment.fetch() == [status]
+        assert await birch.database.read(find_withheld, BIRCH, [payment.key]) == {
+            payment.key: False
+        }
+        returned = parse_single_message(
+            sample_document("pacs.004.001.09").replace(UETR, payment.uetr)
+        )
+        (route,) = await DirectoryRouter(birch.books, birch.vault, BIRCH, int).resolve_routes(
+            [returned]
+        )
+        assert route.payee == payment.accounts[0].account
+
+    payment = await accept(banks)
+    payment.pay(amount_minor=1)
+    payment.seal(1)
+    assert await payment.fetch() == ["RJCT AB03"]
+
+
+async def test_offer_is_never_acknowledged_under_its_plain_name(banks):
+    await (payment := Payment(banks)).offer()
+    for _ in ("stored", "expired"):
+        (reply,) = await payment.alder.sender.hand_over(BIRCH, [payment.outbound])
+        assert reply.code == "AB05"
+        await lose_messages(payment.birch)
+
+
+async def test_timely_payment_without_a_recorded_answer_is_booked(banks):
+    await (payment := Payment(banks)).offer()
+    payment.pay()
+    await payment.birch.index_and_deliver()
+    await payment.answer("RJCT", "AC04")
+    assert await payment.fetch() == ["ACSC", "received"]
+
+
+async def test_restore_that_loses_offers_changes_no_outcome(banks):
+    paid, unpaid = await accept(banks), await accept(banks)
+    await lose_messages(paid.birch)
+    await paid.birch.database.write(lambda connection: connection.execute(delete(OFFERS)).rowcount)
+    paid.pay(late_ms=0)
+    assert [await paid.investigate(), await unpaid.investigate()] == ["ACWP", "PDNG"]
+    paid.seal(1)
+    assert await unpaid.investigate() == "RJCT"
+    assert await unpaid.investigate("BANKFRPP", "BANKDEFF") is None  # its own payment
+    await paid.birch.lost_messages.recover()
+    assert await paid.fetch() == ["ACSC", "received"]

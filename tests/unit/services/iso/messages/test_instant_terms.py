@@ -1,0 +1,60 @@
+"""Which messages are instant, when they expire, and which calendars allow them at all hours."""
+
+from tallystick.cli.bank.instant_checks import has_closed_hours
+from tallystick.network.proofs.business_calendar import NO_CALENDAR, CalendarRecord
+from tallystick.network.wire.transactions.queues import BusinessDay
+from tallystick.services.iso.messages import instant_terms
+from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
+from tests.unit.services.iso.instant_samples import INSTANT, build_answer, build_instant
+
+MIDNIGHT_MS = 1_798_761_600_000
+PAYMENT = build_instant(UETR, MIDNIGHT_MS)
+
+
+def test_only_a_pacs008s_own_local_instrument_counts():
+    in_header = "</SttlmInf>", f"</SttlmInf>{INSTANT}"
+    extension = f"</RmtInf><SplmtryData><Envlp>{INSTANT}</Envlp></SplmtryData>"
+    cases = {
+        PAYMENT: True,
+        PAYMENT.replace("001.08", "001.13"): True,
+        sample_document().replace(*in_header): True,
+        PAYMENT.replace(">INST<", ">CORE<").replace(*in_header): False,
+        sample_document().replace("</RmtInf>", extension): False,
+        sample_document("pacs.009.001.08").replace("</PmtId>", f"</PmtId>{INSTANT}"): False,
+    }
+    for text, expected in cases.items():
+        message = parse_single_message(text)
+        assert (message.faults, instant_terms.is_instant(message)) == ((), expected)
+
+
+def test_deadline_is_the_same_in_every_notation():
+    for time in (
+        "2027-01-01T01:00:00+01:00",
+        "2027-01-01T00:00:00",
+        "2026-12-31T24:00:00Z",
+        "2027-01-01T00:00:00.000000001Z",
+    ):
+        message = parse_single_message(PAYMENT.replace("2027-01-01T00:00:00.000+00:00", time))
+        assert instant_terms.read_deadline_ms(message) == MIDNIGHT_MS + 8_000
+
+
+def test_recalls_and_ordinary_payments_keep_their_order():
+    texts = (
+        PAYMENT,
+        build_answer(UETR),
+        sample_document(),
+        PAYMENT + sample_document("camt.056.001.08"),
+    )
+    for encoding in ("utf-8", "utf-16"):
+        lanes = [instant_terms.is_time_critical(text.encode(encoding)) for text in texts]
+        assert lanes == [True, True, False, False]
+
+
+def test_calendar_must_have_no_gap_and_no_early_cutoff():
+    def check(*days):
+        days = tuple(BusinessDay(1, start, cutoff, end, end) for start, cutoff, end in days)
+        return has_closed_hours(CalendarRecord(1, 0, days, 1, bytes(20), bytes(32)), 15)
+
+    assert not has_closed_hours(NO_CALENDAR, 15)
+    assert not check((0, 5, 8), (10, 20, 20), (20, 30, 30))
+    assert all((check((10, 19, 20)), check((16, 20, 20)), check((10, 20, 20), (21, 30, 30))))
