@@ -133,5 +133,5 @@ class SandboxRunner:
             raise OperationalError(f"the banks are not ready; see {logs}, or use --reset") from None
 
     def _report_event(self, bank: str, event: str) -> None:
-        if self._is_serving:
+        if self._is_serving or "next attempt" in event:  # a start reports only failures
             self._report(f"{bank}: {event}")
