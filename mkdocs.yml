@@ -65,6 +65,7 @@ nav:
       - guides/accept-payments.md
       - guides/webhooks.md
       - guides/history-and-statements.md
+      - guides/write-a-hub.md
       - guides/iso20022-gateway.md
       - guides/instant-payments.md
       - guides/delivery-versus-payment.md
@@ -118,6 +119,7 @@ nav:
       - reference/books-routes.md
       - reference/gateway-routes.md
       - reference/iso20022.md
+      - reference/message-flows.md
       - reference/settings.md
       - reference/reason-codes.md
       - reference/metrics.md

@@ -13,6 +13,7 @@ _VALUES: Final[dict[str, tuple[object, ...]]] = {
     r"amount": ("125.00",),
     r"asset|currency": ("EUR",),
     r"(time|until|ed|since|at|by|deadline|from)_ms$": (1767603600000,),
+    r"exponent": (2,),
     r"height": (48210,),
     r"url": ("https://bank-a.example/events",),
     r"": ("text", _HASH, _ACCOUNT, f"02{_HASH}", _HASH * 2, "12500", "48210-17", "48210-17.1", 1),
@@ -35,8 +36,8 @@ def build_example(schema: dict[str, Any], models: dict[str, Any], name: str = ""
     if "$ref" in schema:
         return build_example(models[schema["$ref"].rpartition("/")[2]], models, name)
     if choices := schema.get("anyOf") or schema.get("oneOf"):
-        is_optional_model = "$ref" in choices[0] and {"type": "null"} in choices
-        return None if is_optional_model else build_example(choices[0], models, name)
+        example = build_example(choices[0], models, name)
+        return None if example == "text" and {"type": "null"} in choices else example
     if "enum" in schema or "const" in schema:
         return schema.get("enum", [schema.get("const")])[0]
     values = [value for key, row in _VALUES.items() if re.search(key, name) for value in row]

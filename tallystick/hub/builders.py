@@ -227,7 +227,7 @@ def render_payment_header(message_id: str = "") -> str:
 
 
 def render_payment_ids(uetr: str) -> str:
-    return f"<PmtId><EndToEndId>{derive_id('E', uetr)}</EndToEndId><UETR>{uetr}</UETR></PmtId>"
+    return f"<PmtId><EndToEndId>{derive_id('E', uetr)[:9]}</EndToEndId><UETR>{uetr}</UETR></PmtId>"
 
 
 def render_time(tag: str = "CreDtTm") -> str:

@@ -6,6 +6,7 @@ from decimal import Decimal
 import pytest
 from typer.testing import CliRunner
 
+from demos.iso_cross_check import MessageValidator
 from tallystick import hub
 from tallystick.__main__ import app
 from tallystick.hub.samples import CREDITOR, DEBTOR, SAMPLE_TYPES
@@ -27,7 +28,10 @@ def run_sample(*arguments):
 
 @pytest.mark.parametrize("arguments", [*SAMPLE_TYPES, "pacs.008 --instant"])
 def test_sample_is_valid(arguments):
-    message = parse_single_message(run_sample(*arguments.split()).stdout)
+    xml = run_sample(*arguments.split()).stdout
+    message = parse_single_message(xml)
+    if arguments != "camt.018":  # neither validator has its schema
+        assert MessageValidator().find_errors(xml.encode()) == []
     assert (message.name[:8], message.faults) == (arguments[:8], ())
 
 
