@@ -3,10 +3,14 @@
 import random
 import uuid
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, date, datetime, timedelta
 from typing import Final
 from xml.sax.saxutils import escape
+
+from tallystick.hub import Customer as Customer  # noqa: PLC0414  # re-exported
+from tallystick.hub import HubMessage, build_iban, build_recall, build_status_request
+from tallystick.hub.builders import render_agent, render_customer
 
 NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
 TRANSFER, RETURN = "pacs.008.001.08", "pacs.004.001.09"
@@ -14,17 +18,6 @@ TRANSFER, RETURN = "pacs.008.001.08", "pacs.004.001.09"
 _INSTANT: Final = "<PmtTpInf><LclInstrm><Cd>INST</Cd></LclInstrm></PmtTpInf>"
 _COUNTRIES: Final = {"DE": ("Bonn", 18), "FR": ("Lyon", 23), "AT": ("Graz", 16), "ES": ("Vigo", 20)}
 """For each country, a town and the number of IBAN digits after the check digits."""
-
-
-@dataclass(frozen=True, slots=True)
-class Customer:
-    """A bank customer who sends or receives payments."""
-
-    name: str
-    town: str
-    country: str
-    iban: str
-    bic: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,12 +53,6 @@ def generate_customer(name: str, bic: str, rng: random.Random) -> Customer:
     return Customer(name, town, country, build_iban(country, number), bic)
 
 
-def build_iban(country: str, number: str) -> str:
-    """Return the IBAN for an account number, with its check digits (ISO 7064 MOD 97-10)."""
-    digits = "".join(str(int(char, 36)) for char in f"{number}{country}00")
-    return f"{country}{98 - int(digits) % 97:02}{number}"
-
-
 def format_amount(minor: int) -> str:
     return f"{minor // 100}.{minor % 100:02}"
 
@@ -91,8 +78,8 @@ def render_transfer(order: Order, value_date: date) -> str:
         f"{_INSTANT if order.acceptance_time else ''}"
         f"{_render_amount('IntrBkSttlmAmt', order)}<IntrBkSttlmDt>{value_date}</IntrBkSttlmDt>"
         f"{deadline}{_render_acceptance(order)}<ChrgBr>SHAR</ChrgBr>{_render_agents(order)}"
-        f"{_render_party('Dbtr', debtor)}{_render_agent('DbtrAgt', debtor.bic)}"
-        f"{_render_agent('CdtrAgt', creditor.bic)}{_render_party('Cdtr', creditor)}"
+        f"{render_customer('Dbtr', debtor)}{render_agent('DbtrAgt', debtor.bic)}"
+        f"{render_agent('CdtrAgt', creditor.bic)}{render_customer('Cdtr', creditor)}"
         f"<RmtInf><Ustrd>{escape(order.text)}</Ustrd></RmtInf></CdtTrfTxInf>",
     )
 
@@ -103,7 +90,7 @@ def render_initiation(orders: Sequence[Order], day: date) -> str:
     transactions = "".join(
         f"<CdtTrfTxInf><PmtId><EndToEndId>E{order.reference}</EndToEndId><UETR>{order.uetr}</UETR>"
         f"</PmtId><Amt>{_render_amount('InstdAmt', order)}</Amt>"
-        f"{_render_agent('CdtrAgt', order.creditor.bic)}{_render_party('Cdtr', order.creditor)}"
+        f"{render_agent('CdtrAgt', order.creditor.bic)}{render_customer('Cdtr', order.creditor)}"
         "</CdtTrfTxInf>"
         for order in orders
     )
@@ -113,8 +100,8 @@ def render_initiation(orders: Sequence[Order], day: date) -> str:
         f"<GrpHdr><MsgId>{generate_message_id()}</MsgId>{_render_time()}"
         f"<NbOfTxs>{len(orders)}</NbOfTxs><InitgPty><Nm>{escape(debtor.name)}</Nm></InitgPty>"
         f"</GrpHdr><PmtInf><PmtInfId>{orders[0].message_id}</PmtInfId><PmtMtd>TRF</PmtMtd>"
-        f"<ReqdExctnDt><Dt>{day}</Dt></ReqdExctnDt>{_render_party('Dbtr', debtor)}"
-        f"{_render_agent('DbtrAgt', debtor.bic)}{transactions}</PmtInf>",
+        f"<ReqdExctnDt><Dt>{day}</Dt></ReqdExctnDt>{render_customer('Dbtr', debtor)}"
+        f"{render_agent('DbtrAgt', debtor.bic)}{transactions}</PmtInf>",
     )
 
 
@@ -132,25 +119,12 @@ def render_return(order: Order, value_date: date, reason: str) -> str:
 
 def render_recall(order: Order) -> str:
     """Return a camt.056 for a payment that was sent twice by mistake."""
-    return _render_document(
-        "camt.056.001.08",
-        "FIToFIPmtCxlReq",
-        f"<Assgnmt><Id>{generate_message_id()}</Id>"
-        f"<Assgnr>{_render_agent('Agt', order.debtor.bic)}</Assgnr>"
-        f"<Assgne>{_render_agent('Agt', order.creditor.bic)}</Assgne>{_render_time()}</Assgnmt>"
-        f"<Undrlyg><TxInf>{_render_original(order)}"
-        "<CxlRsnInf><Rsn><Cd>DUPL</Cd></Rsn></CxlRsnInf></TxInf></Undrlyg>",
-    )
+    return build_recall(_build_original(order)).xml
 
 
 def render_status_request(order: Order) -> str:
     """Return a pacs.028."""
-    return _render_document(
-        "pacs.028.001.03",
-        "FIToFIPmtStsReq",
-        f"<GrpHdr><MsgId>{generate_message_id()}</MsgId>{_render_time()}</GrpHdr>"
-        f"<TxInf>{_render_original(order)}{_render_agents(order)}</TxInf>",
-    )
+    return build_status_request(_build_original(order)).xml
 
 
 def render_offer_answer(order: Order, refusal: str = "") -> str:
@@ -172,22 +146,14 @@ def render_offer_status_request(order: Order) -> str:
         "FIToFIPmtStsReq",
         f"<GrpHdr><MsgId>{generate_message_id()}</MsgId>{_render_time()}</GrpHdr>"
         f"<TxInf>{_render_original(order)}{_render_acceptance(order)}<OrgnlTxRef>"
-        f"{_render_agent('DbtrAgt', order.debtor.bic)}"
-        f"{_render_agent('CdtrAgt', order.creditor.bic)}</OrgnlTxRef></TxInf>",
+        f"{render_agent('DbtrAgt', order.debtor.bic)}"
+        f"{render_agent('CdtrAgt', order.creditor.bic)}</OrgnlTxRef></TxInf>",
     )
 
 
-def render_report_request(message_id: str, bic: str, kind: str, day: date) -> str:
-    """Return a camt.060 that names no account, and so asks for the settlement account."""
-    return _render_document(
-        "camt.060.001.05",
-        "AcctRptgReq",
-        f"<GrpHdr><MsgId>{message_id}</MsgId>{_render_time()}</GrpHdr>"
-        f"<RptgReq><ReqdMsgNmId>{kind}</ReqdMsgNmId>"
-        f"<AcctOwnr>{_render_agent('Agt', bic)}</AcctOwnr>"
-        f"<RptgPrd><FrToDt><FrDt>{day}</FrDt><ToDt>{day}</ToDt></FrToDt><Tp>ALLL</Tp></RptgPrd>"
-        "</RptgReq>",
-    )
+def _build_original(order: Order) -> HubMessage:
+    payment = replace(order, message_type=TRANSFER, acceptance_time="")
+    return HubMessage(render_transfer(payment, date.min))
 
 
 def _render_document(message_type: str, tag: str, body: str) -> str:
@@ -223,15 +189,5 @@ def _render_amount(tag: str, order: Order) -> str:
 
 
 def _render_agents(order: Order) -> str:
-    instructing = _render_agent("InstgAgt", order.debtor.bic)
-    return instructing + _render_agent("InstdAgt", order.creditor.bic)
-
-
-def _render_agent(tag: str, bic: str) -> str:
-    return f"<{tag}><FinInstnId><BICFI>{bic}</BICFI></FinInstnId></{tag}>"
-
-
-def _render_party(tag: str, customer: Customer) -> str:
-    address = f"<PstlAdr><TwnNm>{customer.town}</TwnNm><Ctry>{customer.country}</Ctry></PstlAdr>"
-    account = f"<{tag}Acct><Id><IBAN>{customer.iban}</IBAN></Id></{tag}Acct>"
-    return f"<{tag}><Nm>{escape(customer.name)}</Nm>{address}</{tag}>{account}"
+    instructing = render_agent("InstgAgt", order.debtor.bic)
+    return instructing + render_agent("InstdAgt", order.creditor.bic)

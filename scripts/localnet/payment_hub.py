@@ -18,6 +18,7 @@ from localnet import hub_messages
 from localnet.gateway import hand_in
 from localnet.hub_messages import NAMESPACE, RETURN, Customer, Order
 from localnet.network import BUSY_S, ScriptError, wait_until
+from tallystick.hub import build_report_request
 
 T = TypeVar("T")
 
@@ -174,10 +175,9 @@ class PaymentHub:
 
     def request_report(self, kind: str, currency: str = "EUR") -> Report:
         """Send a camt.060 for the day's camt.052 or camt.053, and return the report."""
-        message_id = hub_messages.generate_message_id()
-        self.submit(
-            hub_messages.render_report_request(message_id, self.bic, kind, self._get_date())
-        )
+        request = build_report_request(self.bic, kind, self._get_date())
+        message_id = request.find("MsgId")
+        self.submit(request.xml)
 
         def find_pages() -> list[Message]:
             self._raise_if_refused(message_id)
