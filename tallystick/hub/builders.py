@@ -157,14 +157,16 @@ def build_status_request(payment: HubMessage) -> HubMessage:
     """Build a request for the current status. Build a new one each time that you ask.
 
     Args:
-        payment: The pacs.008 or pacs.009.
+        payment: The pacs.008 or pacs.009 that you sent, or an offer that you received.
 
     Returns:
         A pacs.028.
     """
     details = text_element("AccptncDtTm", payment.find("AccptncDtTm"))
     details += _copy_elements(payment, InstgAgt="InstgAgt", InstdAgt="InstdAgt")
-    body = f"<TxInf>{_render_original(payment, details)}</TxInf>"
+    # The payee's gateway needs both banks to find an instant payment that it has lost.
+    payee = _copy_elements(payment, CdtrAgt="CdtrAgt") if payment.find("AccptncDtTm") else ""
+    body = f"<TxInf>{_render_original(payment, details, payee)}</TxInf>"
     return build_message("pacs.028.001.03", "FIToFIPmtStsReq", render_header(), body)
 
 
@@ -260,7 +262,7 @@ def _render_assignment(parties: str) -> str:
     return f"<Assgnmt><Id>{derive_id('Q')}</Id>{parties}{render_time()}</Assgnmt>"
 
 
-def _render_original(message: HubMessage, details: str) -> str:
+def _render_original(message: HubMessage, details: str, creditor_agent: str = "") -> str:
     """Return the references to a message's payment, around the elements in `details`."""
     group = _copy_elements(message, OrgnlGrpInf="OrgnlGrpInf")
     if message.type in ("pacs.008", "pacs.009"):
@@ -272,7 +274,9 @@ def _render_original(message: HubMessage, details: str) -> str:
         for tag in ("EndToEndId", "TxId", "UETR")
     )
     agent = _copy_elements(message, DbtrAgt="DbtrAgt") or _copy_elements(message, DbtrAgt="Dbtr")
-    return group + ids + details + ("" if message.uetr else parent_element("OrgnlTxRef", agent))
+    if creditor_agent or not message.uetr:
+        details += parent_element("OrgnlTxRef", agent, creditor_agent)
+    return group + ids + details
 
 
 def _copy_elements(message: HubMessage, **sources: str) -> str:

@@ -77,6 +77,14 @@ def test_payment_keeps_markup_characters_and_exact_amount():
     assert content.amount.minor == 1000_00
 
 
+def test_status_request_for_offer_names_its_time_and_both_banks():
+    offer = hub.build_payment(DEBTOR, CREDITOR, "1", instant=True)
+    request = hub.build_status_request(offer)
+    assert parse_single_message(request.xml).faults == ()
+    for path in ("AccptncDtTm", "DbtrAgt//BICFI", "CdtrAgt//BICFI"):
+        assert request.find(path) == offer.find(path) != ""
+
+
 def test_split_gives_each_recalled_payment():
     second = "</TxInf><TxInf><OrgnlTxId>T-2</OrgnlTxId></TxInf>"
     recall = hub.HubMessage(sample_document("camt.056.001.08").replace("</TxInf>", second))
