@@ -47,6 +47,15 @@ _GATEWAY_ACCOUNTS: Final = union(
 )
 _INSERT: Final = insert(REQUESTS)
 _DELETE: Final = delete(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
+_UPDATE: Final = update(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
+_UNSCREENED: Final = (
+    select(REQUESTS)
+    .filter_by(is_screened=False, commitment=None)
+    .where(REQUESTS.c.bank.in_(bindparam("banks")))
+    .where(REQUESTS.c.position.is_(None) | REQUESTS.c.bank.in_(bindparam("incoming_banks")))
+    .order_by(REQUESTS.c.until_ms.desc())
+    .limit(bindparam("count"))
+)
 _ANY_UNSCREENED: Final = (
     select(REQUESTS.c.until_ms).filter_by(is_screened=False, commitment=None).limit(1)
 )
@@ -175,12 +184,8 @@ def list_unscreened_requests(
     """Return requests of `banks` that await screening, outgoing payments first. Incoming payments
     are included only for `incoming_banks`.
     """
-    statement = select(REQUESTS).filter_by(is_screened=False, commitment=None)
-    statement = statement.where(REQUESTS.c.bank.in_(banks))
-    statement = statement.where(REQUESTS.c.position.is_(None) | REQUESTS.c.bank.in_(incoming_banks))
-    return _read_requests(
-        connection, vault, statement.order_by(REQUESTS.c.until_ms.desc()).limit(limit)
-    )
+    parameters = {"banks": list(banks), "incoming_banks": list(incoming_banks), "count": limit}
+    return _read_requests(connection, vault, _UNSCREENED, **parameters)
 
 
 def find_unscreened_keys(connection: Connection, keys: Iterable[bytes]) -> set[bytes]:
@@ -196,8 +201,7 @@ def find_unscreened_keys(connection: Connection, keys: Iterable[bytes]) -> set[b
 def mark_screened(connection: Connection, keys: Iterable[bytes]) -> None:
     """Record that these requests have been screened."""
     for batch in batched(keys):
-        statement = update(REQUESTS).where(REQUESTS.c.key.in_(batch))
-        change_rows(connection, Topic.SCREENED, statement, {"is_screened": True})
+        change_rows(connection, Topic.SCREENED, _UPDATE, {"is_screened": True, "keys": batch})
 
 
 def discard_clear_results(connection: Connection, bank: int, account: bytes) -> None:
