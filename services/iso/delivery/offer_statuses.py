@@ -13,15 +13,16 @@ from functools import partial
 from typing import Final
 
 import structlog
-from sqlalchemy import Connection, and_
+from sqlalchemy import Connection, and_, func, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022 import status_writer
 from tallystick.network.iso20022.header_writer import RespondingBank
-from tallystick.network.iso20022.values import AskedPayment
-from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
+from tallystick.network.iso20022.values import AskedPayment, CustomerTransfer, Original
+from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.books.database.cursor import first_block_position, last_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.tables import id_suffixes
 from tallystick.services.db.changes import Topic
@@ -33,7 +34,7 @@ from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.message_ids import response_message_id
 from tallystick.services.iso.messages.payment_log import log_payment
 from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, SETTLED, Verdict
-from tallystick.services.iso.messages.transaction_ids import get_ledger_uetr
+from tallystick.services.iso.messages.transaction_ids import list_uetrs
 from tallystick.services.iso.screening.unapplied_credits import (
     derive_received_key,
     select_without_message,
@@ -43,6 +44,7 @@ from tallystick.services.iso.store.interbank_store import Key, Side, State
 from tallystick.services.iso.store.interbank_tables import OFFERS, PASSED
 from tallystick.services.iso.store.offer_store import Offer, to_offer_entry
 from tallystick.services.iso.store.outbox_store import OutboxEntry
+from tallystick.services.iso.store.search_tokens import compute_text_tokens
 from tallystick.services.iso.store.stored_messages import decrypt_intact
 
 INTERVAL_S_MIN: Final = 0.05
@@ -153,17 +155,23 @@ class OfferStatuses:
 
     def find_status(self, snapshot: ReadSnapshot, asked: AskedPayment) -> Verdict | None:
         """Answer a status request for an incoming instant payment. Return None for any other."""
-        if asked.acceptance_time is None:
+        original, name = asked.original, asked.original.message_name or "pacs.008"
+        if asked.acceptance_time is None or not name.startswith("pacs.008"):
             return None
         deadline_ms = instant_terms.compute_deadline_ms(asked.acceptance_time)
-        ids = list_attempt_ids(derive_payment_id("pacs.008", get_ledger_uetr(asked.original)))
+        first_ids = [derive_payment_id("pacs.008", uetr) for uetr in list_uetrs(original)]
+        ids = [id_ for first_id in first_ids for id_ in list_attempt_ids(first_id)]
         keys = [Key(Side.RECEIVED, bank.id, id_) for bank in snapshot.banks for id_ in ids]
+        if not original.ids.uetr:  # the payment may have one
+            keys += self._find_by_transaction_id(snapshot.connection, original)
         stored = offer_store.fetch_offers(snapshot.connection, keys).values()
         offers = [offer for offer in stored if offer.status or offer.ended_ms is None]
         if matches := [offer for offer in offers if offer.deadline_ms == deadline_ms]:
+            if not original.ids.uetr and len({offer.uetr for offer in matches}) > 1:
+                return Verdict(PENDING, None, "Several payments have this TxId. Give the UETR.")
             return _describe_status(min(matches, key=lambda offer: offer.status == REJECTED))
         # The hub of a payer asks in the same way, and its payment's id would still be unused.
-        agents = asked.original.debtor_agent, asked.creditor_agent
+        agents = original.debtor_agent, asked.creditor_agent
         is_own = [is_same_bank(agent, self._writer.agent) for agent in agents]
         if not self.offers.is_enabled or is_own != [False, True]:
             return None
@@ -178,7 +186,39 @@ class OfferStatuses:
             return NOT_POSTED
         periods = (snapshot.as_of.time_ms, deadline_ms), *_list_unknown_periods(snapshot)
         is_unknown = any(first_ms <= deadline_ms <= last_ms for first_ms, last_ms in periods)
-        return _UNDECIDED if is_unknown else instant_terms.NOT_SETTLED
+        if is_unknown or legs:  # without its offer, a late payment is delivered as an ordinary one
+            return _UNDECIDED
+        may_be_lost = not original.ids.uetr and self._lacks_messages(snapshot, deadline_ms)
+        return _UNDECIDED if may_be_lost else instant_terms.NOT_SETTLED
+
+    def _find_by_transaction_id(self, connection: Connection, original: Original) -> list[Key]:
+        """Return the received payments with this `TxId`, except those of other debtor agents."""
+        vault, id_ = self.offers.vault, original.ids.transaction or ""
+        has_token = PASSED.c.transaction_token.in_(compute_text_tokens(vault, id_))
+        records = connection.execute(interbank_store.ROWS.where(has_token))
+        rows = list(map(interbank_store.decode_row, records))
+        return [
+            row.key
+            for row, item in zip(rows, interbank_store.decrypt_payments(vault, rows), strict=True)
+            if item
+            and isinstance(payment := item[1].content, CustomerTransfer)
+            and payment.ids.transaction == id_
+            and is_same_bank(payment.debtor_agent, original.debtor_agent) is not False
+        ]
+
+    def _lacks_messages(self, snapshot: ReadSnapshot, deadline_ms: int) -> bool:
+        """Return whether a credit that may have had this deadline has lost its message."""
+        connection, blocks = snapshot.connection, snapshot.tables.blocks.c
+        is_in_time = blocks.time_ms.between(deadline_ms - EARLIEST_BLOCK_MS, deadline_ms)
+        heights = select(func.min(blocks.height), func.max(blocks.height)).where(is_in_time)
+        first, last = connection.execute(heights).one()
+        positions = first_block_position(first or 0), last_block_position(last or 0)
+        is_candidate = snapshot.tables.payments.c.position.between(*positions)
+        legs = read_credit_legs(snapshot, self.offers.bank, is_candidate)
+        keys = {
+            derive_received_key(leg) for leg in legs if leg.commitment and parse_uetr_id(leg.id)
+        }
+        return keys != interbank_store.existing_keys(connection, list(keys))
 
     async def _load_contents(self, entries: Sequence[OutboxEntry]) -> Contents:
         return await self._books.database.read(self._build_files, entries)

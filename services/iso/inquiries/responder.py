@@ -52,6 +52,7 @@ from tallystick.services.iso.inquiries.recall_responses import (
 from tallystick.services.iso.inquiries.stored_statuses import LEDGER_UNAVAILABLE, NOT_CONFIRMED
 from tallystick.services.iso.messages.message_ids import (
     PAYMENT_CONTENT_TYPES,
+    is_return_id,
     response_message_id,
 )
 from tallystick.services.iso.messages.payment_status import (
@@ -273,7 +274,7 @@ class InquiryHandler:
     async def _find_status(self, requested: AskedPayment) -> Verdict:
         """Return the status of an outgoing payment, or else of an incoming instant payment."""
         payment, verdict = await self.finder.find(requested.original), None
-        is_outgoing = payment and payment.key
+        is_outgoing = payment and payment.key and not is_return_id(payment.key)
         if self.incoming and requested.acceptance_time and not is_outgoing:
             verdict = await self.reporter.books.run_query(self.incoming.find_status, requested)
         return verdict or (

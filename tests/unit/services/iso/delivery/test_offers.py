@@ -2,20 +2,28 @@
 
 import asyncio
 import copy
+import re
 import uuid
 from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from sqlalchemy import delete
 
 from tallystick.network.iso20022.message_proof import verify_message
 from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.services.books.database.gap_tables import Gap
 from tallystick.services.iso.delivery.message_proofs import prove
 from tallystick.services.iso.delivery.offer_sender import OfferSender
+from tallystick.services.iso.inquiries.payment_finder import FoundPayment
+from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.interbank.envelope import AWAITS_ANSWER, OFFER_DEFERRED
 from tallystick.services.iso.messages.message_ids import derive_message_key
+from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.store import interbank_store
@@ -83,9 +91,9 @@ class Payment:
             ]
         return texts
 
-    async def investigate(self, *agents):
+    async def investigate(self, *agents, edit=str):
         request = build_investigation(self.uetr, self.deadline_ms - 8_000, *agents)
-        (asked,) = parse_single_message(request).content.payments
+        (asked,) = parse_single_message(edit(request)).content.payments
         await self.birch.index()
         verdict = await self.birch.books.run_query(self.birch.statuses.find_status, asked)
         return verdict and verdict.status
@@ -268,8 +276,7 @@ async def test_timely_payment_without_a_recorded_answer_is_booked(banks):
 
 async def test_restore_that_loses_offers_changes_no_outcome(banks):
     paid, unpaid = await accept(banks), await accept(banks)
-    await lose_messages(paid.birch)
-    await paid.birch.database.write(lambda connection: connection.execute(delete(OFFERS)).rowcount)
+    await lose_offers(paid.birch)
     paid.pay(late_ms=0)
     assert [await paid.investigate(), await unpaid.investigate()] == ["ACWP", "PDNG"]
     paid.seal(1)
@@ -277,3 +284,59 @@ async def test_restore_that_loses_offers_changes_no_outcome(banks):
     assert await unpaid.investigate("BANKFRPP", "BANKDEFF") is None  # its own payment
     await paid.birch.lost_messages.recover()
     assert await paid.fetch() == ["ACSC", "received"]
+
+
+def add_transaction_id(text):
+    return text.replace("<UETR>", "<TxId>T-1</TxId><UETR>")
+
+
+def name_by_transaction_id(text):
+    return re.sub("<OrgnlUETR>.*</OrgnlUETR>", "<OrgnlTxId>T-1</OrgnlTxId>", text)
+
+
+async def lose_offers(bank):
+    await lose_messages(bank)
+    await bank.database.write(lambda connection: connection.execute(delete(OFFERS)).rowcount)
+
+
+async def test_request_by_transaction_id_never_rejects_a_settled_payment(banks):
+    payment, twin = Payment(banks, add_transaction_id), Payment(banks, add_transaction_id)
+    await payment.offer()
+    await payment.answer()
+    await payment.offer()
+    payment.pay()
+    assert await payment.fetch() == ["ACSC", "received"]
+    ask = partial(payment.investigate, edit=name_by_transaction_id)
+    assert await ask() == "ACSC"
+    await twin.offer()
+    payment.seal(1)
+    assert (await twin.fetch(), await ask()) == (["RJCT AB05"], "PDNG")
+    await lose_offers(payment.birch)
+    assert await ask() == "PDNG"
+    await payment.birch.lost_messages.recover()
+    await payment.fetch()
+    assert [await ask(), await ask("BANKITMM")] == ["ACSC", "RJCT"]
+
+
+async def test_request_rejects_no_payment_whose_lost_message_will_be_delivered(banks):
+    payment = await accept(banks)
+    await lose_offers(payment.birch)
+    payment.pay(late_ms=1, is_honest=False)  # as a bank without instant payments may
+    assert await payment.investigate() == "PDNG"
+
+
+async def test_offer_and_its_return_keep_their_own_statuses(banks):
+    payment = await accept(banks)
+    payment.pay(late_ms=1, is_honest=False)
+    assert await payment.fetch() == ["RJCT AB03"]
+    returned = FoundPayment(derive_payment_id("pacs.004", payment.uetr), Verdict("ACSC"), None)
+    request = build_investigation(payment.uetr, payment.deadline_ms - 8_000)
+    for text, outgoing, status in (
+        (request.replace("pacs.008.001.08", "pacs.004.001.09"), None, "PDNG"),
+        (request.replace("pacs.008.001.08", "pacs.004.001.09"), returned, "ACSC"),
+        (re.sub("<OrgnlGrpInf>.*</OrgnlGrpInf>", "", request), returned, "RJCT"),
+    ):
+        finder = SimpleNamespace(find=AsyncMock(return_value=outgoing))
+        handler = SimpleNamespace(finder=finder, incoming=banks[1].statuses, reporter=banks[1])
+        (asked,) = parse_single_message(text).content.payments
+        assert (await InquiryHandler._find_status(handler, asked)).status == status
