@@ -49,6 +49,7 @@ nav:
       - concepts/evaluate.md
       - quickstart.md
       - guides/sandbox.md
+      - concepts/guarantees.md
       - limitations.md
       - About Tallystick: repository/README.md
       - Changelog: repository/CHANGELOG.md
@@ -128,6 +129,7 @@ nav:
       - reference/benchmarks.md
       - reference/fraud-model-evaluation.md
       - reference/history-files.md
+      - reference/compatibility.md
   - Internals:
       - internals/architecture.md
       - internals/testing.md
