@@ -11,11 +11,14 @@ from typing import Final
 from msgspec import structs
 from sqlalchemy import Connection, select, update
 
+from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.database.store.approvals import load_approvals_by_id, save_approvals
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.limit_usage import preserve_usage
 from tallystick.services.iso.store.message_index import has_stale_tokens, recompute_search_tokens
 from tallystick.services.iso.store.message_numbers import get_row_number
+from tallystick.services.iso.store.outbox_store import OutboxEntry, add_entries
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.iso.store.stored_messages import (
     ANSWER_PURPOSE,
@@ -24,7 +27,7 @@ from tallystick.services.iso.store.stored_messages import (
     split_subject_ids,
 )
 from tallystick.services.iso.store.subject_reassignment import find_new_subjects
-from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
+from tallystick.services.iso.store.tables import ANSWERS, MESSAGES, State
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
     Record,
@@ -52,6 +55,14 @@ def _list_subject_records(
 def _erase_subject_messages(connection: Connection, subject: DataSubject) -> int:
     keys = find_linked_records(connection, message_store.KIND, subject.ids)
     preserve_usage(connection, keys)
+    # The hub awaits a scheduled order. An entry without a response becomes a notice of erasure.
+    notices = [
+        OutboxEntry("out", id_.uetr.replace("-", ""), bytes(8))
+        for key, row in message_store.find_messages(connection, keys).items()
+        if row.state is State.RELEASED and row.name.startswith("pain.001")
+        if (id_ := parse_uetr_id(key))
+    ]
+    add_entries(connection, notices, unix_ms())
     message_store.delete_messages(connection, keys)
     return len(keys)
 

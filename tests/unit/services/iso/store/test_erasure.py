@@ -134,3 +134,14 @@ async def test_hub_is_told_of_each_response_that_an_erasure_removes(gateway):
             True,
             False,
         )
+
+
+async def test_hub_is_told_of_each_unpaid_order_that_an_erasure_removes(gateway):
+    gateway.outbox.folder = None
+    await gateway.take(*FILES["her orders"])
+    rows = await gateway.database.read(message_store.read_due_messages, gateway.now_ms, 500)
+    await forget(gateway, NAME)
+    await gateway.outbox.fetch("out", 10)
+    notices = (await gateway.outbox.fetch("out", 10)).values()
+    assert len(notices) == 2
+    assert all(row.key[16:].hex().encode() in b"".join(notices) for row in rows[:2])
