@@ -5,11 +5,13 @@ Rule R28 reaches only a `Payment`. From protocol level 4, limit rows with an att
 every kind of payment. `scored_submitter` obtains the attestations.
 """
 
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple, TypeAlias
 
 from tallystick.common.bounded_cache import BoundedCache
+from tallystick.common.clock import unix_ms
 from tallystick.contracts.aml.active_limits import active_rules
 from tallystick.contracts.aml.measures import Source
 from tallystick.contracts.aml.measures.assessments import FRAUD_SCORE, SCREENING
@@ -57,6 +59,8 @@ TEMPLATES_MAX: Final = 1_024
 """Maximum number of cached needs. Payments with the same bank, tier and assets share one."""
 ASSESSED_IDS_MAX: Final = 32_768
 """Number of the latest assessed payments that a marker cannot overtake."""
+DEADLINE_SKEW_MS: Final = 1_000
+"""How far the clock of a client that sends a marker at its payment's deadline may be ahead."""
 _SCORED_KINDS: Final = (NUMBER_BY_KIND[Payment],)
 _ASSESSED_KINDS: Final = (
     NUMBER_BY_KIND[Transfer],
@@ -113,7 +117,15 @@ class LedgerAssessmentRules:
         self._cached_height = 0  # genesis requires no scores
         self._cached_score_rules: dict[tuple[str, int], ScoreRule] = {}
         self._templates: BoundedCache[_RuleKey, AssessmentNeed] = BoundedCache(limit=TEMPLATES_MAX)
-        self._assessed_ids = BoundedCache[bytes, None](limit=ASSESSED_IDS_MAX)
+        self._assessed_ids = BoundedCache[bytes, float](limit=ASSESSED_IDS_MAX)
+        """Until when a marker waits for each payment. One that has expired blocks nothing."""
+
+    def _hold_markers(self, payment: _OutgoingPayment) -> None:
+        if not is_marker(payment):
+            full_id, until_ms = payment.account + payment.id, math.inf
+            if isinstance(payment, Transfer) and payment.settle_by_ms:
+                until_ms = payment.settle_by_ms - DEADLINE_SKEW_MS
+            self._assessed_ids.put(full_id, max(until_ms, self._assessed_ids.get(full_id, 0)))
 
     def find_needs(
         self, bodies: Sequence[bytes], bank: ParticipantId | None
@@ -136,7 +148,8 @@ class LedgerAssessmentRules:
                 continue
             # The ledger rejects a marker before any rule runs. It waits only behind a payment with
             # its id, which it would otherwise end before a hit could block the amount.
-            if is_marker(payment) and payment.account + payment.id not in self._assessed_ids:
+            full_id = payment.account + payment.id
+            if is_marker(payment) and self._assessed_ids.get(full_id, 0) < unix_ms():
                 continue
             key = _build_rule_key(reader, payment, payer)
             need = self._templates.get(key) or self._templates.put(
@@ -154,7 +167,7 @@ class LedgerAssessmentRules:
                 if not reader.record(attestation_key(service, digest))
             )
             if remaining_services or not need.services:
-                self._assessed_ids.put(payment.account + payment.id, None)
+                self._hold_markers(payment)
                 needs[raw] = need._replace(digest=digest, services=remaining_services)
         return needs
 

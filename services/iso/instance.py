@@ -95,7 +95,8 @@ class RunningGateway:
             jobs.cancel()
             await self.server.stop()  # before `work` ends, because running requests depend on it
             await self.worker.finish_batches()
-            await _stop_tasks([work, jobs])
+            work.cancel()
+            await _join_tasks([work, jobs])
 
     async def _run_jobs(self) -> None:
         """Run the jobs that one instance does for all."""
@@ -111,13 +112,12 @@ async def _run_together(jobs: Iterable[Coroutine[object, object, None]]) -> None
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     finally:
-        await _stop_tasks(tasks)
-
-
-async def _stop_tasks(tasks: list[asyncio.Task[None]]) -> None:
-    for task in tasks:
-        if not task.cancelling():
+        for task in tasks:  # also one that is `cancelling()`, which may be its own timeout
             task.cancel()
+        await _join_tasks(tasks)
+
+
+async def _join_tasks(tasks: list[asyncio.Task[None]]) -> None:
     for result in await asyncio.gather(*tasks, return_exceptions=True):
         if isinstance(result, Exception):
             raise result
