@@ -8,12 +8,11 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from tallystick import BlockingWallet, LocalSigner, Wallet
+from tallystick import BlockingWallet, Wallet
 from tallystick.cli.bootstrap import tokens
 from tallystick.cli.site.files import edit_settings
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -26,32 +25,10 @@ from tallystick.wallet.core.outcomes import Interim, Rejected, Settled
 from tallystick.wallet.core.refund_ids import derive_claim_id
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
+from tests.e2e.screening_files import KEY, write_service_files
 from tests.unit.network.iso20022.samples import UETR
 
-KEY = LocalSigner.generate()
 BANK, SHOP_BANK = "bank-b", "bank-c"
-PASSWORD = "a long password"
-RULES = """
-[[bank_role]]
-role = "attester"
-holder = "{attester}"
-
-[[bank_rule]]
-asset = "USD"
-tier = "all"
-measure = "screening"
-action = "reject"
-if_missing = "reject"
-"""
-SETTINGS = """
-books = "books/books.toml"
-account = "{attester}"
-keystore = "attester.json"
-password_file = "attester.password"
-listen = "127.0.0.1:{port}"
-token = "tokens/bank-b.jwt"
-require_payee_name = true
-"""
 
 
 def wait_until(condition: Callable[[], object]) -> None:
@@ -80,19 +57,6 @@ class ScreenedNetwork:
             return seller.request(
                 "1.00", "USD", "order", badge=bank.sign_payee_credential(shop, name)
             )
-
-
-def write_service_files(folder: Path, attester: AccountId, port: int) -> None:
-    files = {
-        "attester.json": json.dumps(KEY.to_keystore(PASSWORD, fast=True)),
-        "attester.password": PASSWORD,
-        "fraud.toml": SETTINGS.format(attester=attester.hex(), port=port),
-        "rules.toml": RULES.format(attester=attester.hex()),
-        "list.csv": "id,schema,name,aliases\nX-1,LegalEntity,Drovenhal Shipping,\n",
-    }
-    for name, text in files.items():
-        (folder / name).touch(0o600)
-        (folder / name).write_text(text)
 
 
 @pytest.fixture(scope="module")

@@ -18,6 +18,7 @@ from typing import Any
 from aiohttp import web
 from msgspec import structs
 from prometheus_client import CollectorRegistry
+from sqlalchemy import select
 
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
@@ -51,7 +52,9 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
+from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Row, upsert_rows
+from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.payee_entry import bic_identifier
 from tallystick.services.personal_data.tables import pair_with_key_database
@@ -254,6 +257,13 @@ async def open_gateways(
     finally:
         for gateway in gateways:
             await gateway.close()
+
+
+async def lose_messages(hub) -> None:
+    keys = await hub.database.read(
+        lambda connection: list(connection.scalars(select(PASSED.c.key)))
+    )
+    await hub.database.write_durably(interbank_store.delete_rows, keys)
 
 
 def sample_message(name: str = "pacs.008.001.08", **changes: str) -> Message:

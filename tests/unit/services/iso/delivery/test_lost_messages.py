@@ -1,23 +1,17 @@
 """The payee's gateway recovers the messages that a restore of its store has lost."""
 
 import pytest
-from sqlalchemy import select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.books.compliance.cases import credit_legs
 from tallystick.services.iso.delivery import lost_messages
-from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import UETR
-from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
-
-
-async def lose_messages(hub) -> None:
-    keys = await hub.database.read(
-        lambda connection: list(connection.scalars(select(PASSED.c.key)))
-    )
-    await hub.database.write_durably(interbank_store.delete_rows, keys)
+from tests.unit.services.iso.delivery.gateways import (
+    lose_messages,
+    make_outbound_payment,
+    open_gateways,
+)
 
 
 async def announce_and_settle(fake_ledger, alder, attempt: int = 1) -> None:

@@ -1,0 +1,95 @@
+"""Banks whose gateways run in the test's process, each with a payment hub that answers offers."""
+
+import asyncio
+import re
+import uuid
+from collections import defaultdict
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+
+from localnet.gateway import BICS
+from tallystick.common.clock import unix_ms
+from tallystick.services.iso.config import load_config
+from tallystick.services.iso.service import open_gateway
+from tests.unit.services.iso.instant_samples import build_answer, build_instant, summarize
+
+LEAD_MS = 20_000
+"""How far ahead the tests date a payment, so that a busy machine does not miss its deadline."""
+
+
+async def wait_for(condition):
+    async with asyncio.timeout(90):
+        while not (value := condition()):
+            await asyncio.sleep(0.05)
+    return value
+
+
+class Bank:
+    def __init__(self, local):
+        self.local = local
+        self.answers = defaultdict(lambda: "ACCP")
+        self.heard = defaultdict(list)
+        """What the hub has read, by folder and UETR."""
+
+    @asynccontextmanager
+    async def run(self, **settings):
+        config = replace(
+            load_config(self.local.config), **{"instant": True, "entries": "none"} | settings
+        )
+        async with open_gateway(config, self.local.config) as self.gateway:
+            await self.gateway.server.start("127.0.0.1", self.local.port)
+            tasks = [asyncio.create_task(job) for job in (self.gateway.run(), self._serve_hub())]
+            try:
+                yield self
+            finally:
+                for task in tasks:
+                    task.cancel()
+                    with suppress(asyncio.CancelledError):
+                        await task
+
+    async def _serve_hub(self):
+        while True:
+            self.read_folders()
+            await asyncio.sleep(0.05)
+
+    def read_folders(self):
+        for kind in ("offers", "out", "received"):
+            for file in list(self.local.place(kind).glob("*.xml")):
+                text = file.read_text()
+                file.unlink()
+                uetr = find_uetr(text)
+                self.heard[kind, uetr].append(summarize(text))
+                if (kind, summarize(text)) == ("offers", "offer") and self.answers[uetr]:
+                    self.send(build_answer(uetr, *self.answers[uetr].split()))
+
+    def build(self, payee, amount="1.00", lead_ms=LEAD_MS, **changes):
+        text = build_instant(str(uuid.uuid4()), lead_ms and unix_ms() + lead_ms, amount)
+        bics = {"BANKDEFF": BICS[self.local.bank], "BANKFRPP": BICS[payee.local.bank]}
+        return re.sub("|".join(bics | changes), lambda match: (bics | changes)[match[0]], text)
+
+    def send(self, text):
+        self.local.hand_in(f"{uuid.uuid4()}.xml", text.encode())
+        return find_uetr(text)
+
+    def list_statuses(self, kind, uetr):
+        return [text for text in self.heard[kind, uetr] if text[:4] in ("ACSC", "RJCT", "ACWP")]
+
+    async def wait_for_status(self, kind, uetr):
+        """Return the one status that the hub gets, however often."""
+        (status,) = set(await wait_for(lambda: self.list_statuses(kind, uetr)))
+        return status
+
+    async def pay(self, payee, text, answer="ACCP"):
+        """Return both hubs' statuses. That of the payee is None if it gets no offer."""
+        payee.answers[uetr := self.send(text)] = answer
+        status = await self.wait_for_status("out", uetr)
+        if not payee.heard["offers", uetr]:
+            return status, None
+        if (other := await payee.wait_for_status("offers", uetr)) == "ACSC":
+            await wait_for(lambda: payee.heard["received", uetr])
+        assert len(payee.heard["received", uetr]) == (other == "ACSC")
+        return status, other
+
+
+def find_uetr(text):
+    return re.search("UETR>([^<]+)", text)[1]
