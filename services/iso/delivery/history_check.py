@@ -1,6 +1,6 @@
 """Checks incoming messages against those that the two banks have exchanged before."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from sqlalchemy import Connection
@@ -54,13 +54,9 @@ def reject_unsettled_notices(
     """Reject notices about payments that have not settled between the two banks.
 
     A recall refers to a payment from the sender, and its response (camt.029) to a payment to it.
+    The reply is the same whether or not the hub has the payment, so it cannot reveal a hit.
     """
-    payment_keys = [
-        Key(
-            Side.SENT if notice.name.startswith("camt.029") else Side.RECEIVED, sender, notice.about
-        )
-        for notice in notices
-    ]
+    payment_keys = [_derive_payment_key(sender, notice) for notice in notices]
     stored_rows = interbank_store.fetch_rows(connection, payment_keys)
     rejections = {}
     for notice, key in zip(notices, payment_keys, strict=True):
@@ -69,8 +65,30 @@ def reject_unsettled_notices(
             rejections[bytes(notice.notice)] = build_rejection(
                 notice.notice, "NOOR", "no such payment was exchanged between the two banks"
             )
-        elif row.state is not State.ENDED:
+        elif row.state not in (State.WITHHELD, State.QUEUED, State.ENDED):
             rejections[bytes(notice.notice)] = build_rejection(
                 notice.notice, "", "the original payment has not settled yet"
             )
     return rejections
+
+
+def find_early_recalls(
+    connection: Connection, messages: Mapping[Key, AnnouncedPayment | Notice]
+) -> dict[Key, bool]:
+    """Return the recalls whose payments the hub lacks, each with whether it may still get it."""
+    payment_keys = {
+        key: _derive_payment_key(key.bank, message)
+        for key, message in messages.items()
+        if isinstance(message, Notice) and message.name.startswith("camt.056")
+    }
+    rows = interbank_store.fetch_rows(connection, list(payment_keys.values()))
+    return {
+        key: row is not None and row.until_ms is not None
+        for key, payment_key in payment_keys.items()
+        if (row := rows.get(payment_key)) is None or row.state is not State.ENDED
+    }
+
+
+def _derive_payment_key(sender: int, notice: Notice) -> Key:
+    side = Side.SENT if notice.name.startswith("camt.029") else Side.RECEIVED
+    return Key(side, sender, notice.about)

@@ -39,6 +39,7 @@ from tallystick.services.books.database.cursor import LedgerPosition, decode_pos
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.db.changes import Topic
 from tallystick.services.iso.delivery.gap_messages import GapMessages
+from tallystick.services.iso.delivery.history_check import find_early_recalls
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.interbank.app_header import header_from_wire
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
@@ -72,15 +73,21 @@ RETRY_LOG_MS: Final = 5_000
 RETENTION_MARGIN_MS: Final = 3_600_000
 """How long a message is kept after its payment's deadline, measured in ledger time."""
 CLEANUP_INTERVAL_MS: Final = 60_000
+RECALL_RETRY_MS: Final = 3_000
+"""Interval at which a withheld recall is checked for the delivery of its payment."""
 
 _IS_UNDELIVERED: Final = PASSED.c.until_ms.is_not(None), PASSED.c.state != int(State.QUEUED)
 _ANY_UNDELIVERED: Final = select(PASSED.c.until_ms).where(*_IS_UNDELIVERED).limit(1)
+_IS_RETRY_DUE: Final = (PASSED.c.state == int(State.WITHHELD)) & (
+    PASSED.c.until_ms <= bindparam("now_ms")
+)
 _NOTICES: Final = (
-    ROWS.where(PASSED.c.until_ms.is_not(None))
-    .filter_by(state=int(State.PENDING), root=ZERO)
+    ROWS.where(PASSED.c.until_ms.is_not(None), PASSED.c.root == ZERO)
+    .where((PASSED.c.state == int(State.PENDING)) | _IS_RETRY_DUE)
+    .order_by(PASSED.c.until_ms)
     .limit(DELIVERY_BATCH_MAX)
 )
-"""Messages without a payment of their own, such as recalls, which are delivered immediately."""
+"""Messages without a payment of their own, such as recalls."""
 
 log = structlog.get_logger("iso")
 
@@ -119,6 +126,7 @@ class _Batch(NamedTuple):
     """The offers that were paid late or despite a refusal."""
     unanswered: list[Key]
     """The offers that were paid in time, and that the hub could still refuse."""
+    early_recalls: dict[Key, bool]
 
 
 class InboundDelivery:
@@ -204,7 +212,7 @@ class InboundDelivery:
     def _read_batch(self, snapshot: ReadSnapshot) -> _Batch:
         connection, ledger_ms = snapshot.connection, snapshot.as_of.time_ms
         settled = _read_settled_payments(snapshot)
-        notices = list(map(decode_row, connection.execute(_NOTICES)))
+        notices = list(map(decode_row, connection.execute(_NOTICES, {"now_ms": self._clock_ms()})))
         rows = [*(payment.row for payment in settled), *notices]
         due_keys = sorted(row.key for row in rows if row.state is not State.DISPUTED)
         self._log_due_ms = {key: self._log_due_ms.get(key, 0) for key in due_keys}
@@ -227,13 +235,16 @@ class InboundDelivery:
         for row, notice in zip(notices, messages[len(settled) :], strict=True):
             if notice is not None:
                 deliverable[row.key] = notice
+        early_recalls = find_early_recalls(connection, deliverable)
+        for key in early_recalls:
+            del deliverable[key]
         requests = self._gate.build_late_requests(connection, screened.exempt, positions)
         has_backlog = sum(item.row.state is State.PENDING for item in settled) == DELIVERY_BATCH_MAX
         overdue = None
         if ledger_ms - self._last_cleanup_ms > CLEANUP_INTERVAL_MS and not has_backlog:
             overdue = _read_overdue_pending_keys(snapshot, ledger_ms - RETENTION_MARGIN_MS)
         fields = deliverable, screened, requests, mismatches, disputed, ledger_ms, overdue
-        return _Batch(*fields, unapplied, unanswered)
+        return _Batch(*fields, unapplied, unanswered, early_recalls)
 
     async def _commit_batch(self, batch: _Batch) -> int:
         """Record a batch in one transaction, and return how many messages it added to the outbox.
@@ -246,6 +257,8 @@ class InboundDelivery:
         for key in batch.unapplied:
             log.error("an instant payment was late or refused", payment=key.id.hex(), bank=key.bank)
             self.on_unapplied()
+        if batch.early_recalls:
+            await self._books.database.write_durably(self._withhold_recalls, batch.early_recalls)
         if not (
             messages or screened.withheld or batch.disputed or batch.unapplied or batch.unanswered
         ):
@@ -273,6 +286,13 @@ class InboundDelivery:
             if is_immediate
         }
         return len(await self._outbox.add("received", record_batch, files))
+
+    def _withhold_recalls(self, connection: Connection, recalls: Mapping[Key, bool]) -> None:
+        """Postpone recalls, and end those whose payments will never be delivered."""
+        keys = list(recalls)
+        interbank_store.mark_withheld(connection, keys)
+        interbank_store.extend_deadlines_to(connection, keys, self._clock_ms() + RECALL_RETRY_MS)
+        interbank_store.mark_returned(connection, [key for key in keys if not recalls[key]])
 
     async def _delete_expired_messages(self, overdue: Sequence[Key], ledger_ms: int) -> None:
         """Delete the messages whose payments can no longer settle, except those in `overdue`."""

@@ -69,7 +69,10 @@ FIRST_SEARCH_MS: Final = 24 * 3_600_000
 """How far back the search starts if the store has no position yet."""
 SAVE_INTERVAL_MS: Final = 60_000
 """Interval at which the checked position is stored."""
-BREACH_REASON: Final = "This instant payment settled late, despite a refusal, or not as offered."
+BREACH_REASON: Final = (
+    "This instant payment settled late, despite a refusal, or not as offered. After a restore, "
+    "check whether your payment hub has already booked it."
+)
 
 log = structlog.get_logger("iso")
 

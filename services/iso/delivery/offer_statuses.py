@@ -114,7 +114,10 @@ class OfferStatuses:
         is_past_deadline = and_(
             OFFERS.c.status.is_(None),
             OFFERS.c.deadline_ms < snapshot.as_of.time_ms,
-            *(~OFFERS.c.deadline_ms.between(*period) for period in _list_unknown_periods(snapshot)),
+            *(
+                ~OFFERS.c.deadline_ms.between(*period) | (OFFERS.c.indexed_height >= gap.last)
+                for gap, period in zip(snapshot.gaps, _list_unknown_periods(snapshot), strict=True)
+            ),
         )
         has_ended = PASSED.c.until_ms.is_(None) | (PASSED.c.state == int(State.QUEUED))
         connection = snapshot.connection
@@ -186,7 +189,7 @@ class OfferStatuses:
             return NOT_POSTED
         periods = (snapshot.as_of.time_ms, deadline_ms), *_list_unknown_periods(snapshot)
         is_unknown = any(first_ms <= deadline_ms <= last_ms for first_ms, last_ms in periods)
-        if is_unknown or legs:  # without its offer, a late payment is delivered as an ordinary one
+        if is_unknown or legs:  # a late payment is decided when its message is recovered
             return _UNDECIDED
         may_be_lost = not original.ids.uetr and self._lacks_messages(snapshot, deadline_ms)
         return _UNDECIDED if may_be_lost else instant_terms.NOT_SETTLED

@@ -99,17 +99,17 @@ class ReceivedOffers:
         known = interbank_store.existing_keys(snapshot.connection, list(stored))
         offers, verdicts, new_ids = {}, {}, {}
         for key, (item, message) in instant.items():
-            deadline_ms = instant_terms.read_deadline_ms(message) or 0
             if key in stored:  # as a plain message, it would be acknowledged without an answer
                 if key.id not in deadlines_ms or key not in known:
                     verdicts[key] = instant_terms.NO_ANSWER
             elif key.id not in deadlines_ms:
-                if self.is_enabled and self._has_settled(snapshot, item, message, deadline_ms):
-                    offers[key] = Offer(key, get_uetr(message) or "", deadline_ms, self.clock_ms())
+                if self.is_enabled and (offer := self._rebuild_offer(snapshot, key, item, message)):
+                    offers[key] = offer
             elif verdict := self._find_error(key, message, deadlines_ms[key.id]):
                 verdicts[key] = verdict
             elif isinstance(message.content, CustomerTransfer):
-                offers[key] = Offer(key, get_uetr(message) or "", deadline_ms)
+                terms = key, get_uetr(message) or "", deadlines_ms[key.id]
+                offers[key] = Offer(*terms, indexed_height=snapshot.as_of.height)
                 new_ids[key] = message.content.ids
         verdicts |= dict.fromkeys(self._find_ambiguous(snapshot.connection, new_ids), _DEFERRED)
         return [offers[key] for key in offers if key not in verdicts], _to_rejections(verdicts)
@@ -201,14 +201,22 @@ class ReceivedOffers:
         is_valid = instant_terms.is_instant(message) and key.id in list_message_keys(message)
         return None if is_valid and deadline == announced_ms else _INVALID
 
-    def _has_settled(
-        self, snapshot: ReadSnapshot, item: AnnouncedPayment, message: Message, deadline_ms: int
-    ) -> bool:
-        """Return whether a message, which a restore has lost, was paid by its deadline."""
+    def _rebuild_offer(
+        self, snapshot: ReadSnapshot, key: Key, item: AnnouncedPayment, message: Message
+    ) -> Offer | None:
+        """Return the offer that a restore may have lost, if this message is already paid.
+
+        A late one becomes unapplied. The hub gets its RJCT only on request, because it may have
+        booked it as the ordinary payment of a bank without instant payments.
+        """
         root = message_root(item.salt, message.content_hash)
         legs = read_credit_legs(snapshot, self.bank, snapshot.tables.payments.c.request == root)
-        times_ms = offer_store.read_block_times(snapshot, [leg.position for leg in legs])
-        return bool(times_ms) and max(times_ms.values()) <= deadline_ms
+        positions = [leg.position for leg in legs if (leg.id, leg.payer) == (key.id, item.payer)]
+        if not positions or (deadline_ms := instant_terms.read_deadline_ms(message)) is None:
+            return None
+        offer = Offer(key, get_uetr(message) or "", deadline_ms, self.clock_ms())
+        is_late = min(offer_store.read_block_times(snapshot, positions).values()) > deadline_ms
+        return offer._replace(status=REJECTED, ended_ms=offer.answered_ms) if is_late else offer
 
     def _find_ambiguous(self, connection: Connection, new: Mapping[Key, PaymentIds]) -> list[Key]:
         """Return the new offers whose answers could be mistaken for those of undecided ones."""

@@ -316,7 +316,7 @@ class PaymentProcessor:
             {route.customer for route in routes if route.customer}
         )
         listed = set[int]()
-        if unsigned and self._ledger.instant.is_enabled:
+        if unsigned and (self._ledger.instant.is_enabled or self._screening.debtors.may_have_stops):
             listed = await self._database.read(self._screening.debtors.find_stopped, unsigned)
         for row, message, route, amount in resolved:
             if not _is_instructing_agent(message, self._writer):

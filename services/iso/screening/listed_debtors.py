@@ -18,12 +18,12 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.tables import MESSAGES, State
 from tallystick.services.personal_data.vault import Vault
 
-_OPEN_HITS: Final = (
+_HITS: Final = (
     select(BLOCKED.c.hit, BLOCKED.c.payment)
     .join(HITS, HITS.c.id == BLOCKED.c.hit)
     .join(MESSAGES, MESSAGES.c.key == BLOCKED.c.payment)
-    .where(HITS.c.state == "open", MESSAGES.c.state == int(State.ENDED))
 )
+_OPEN_HITS: Final = _HITS.where(HITS.c.state == "open", MESSAGES.c.state == int(State.ENDED))
 
 
 class ListedDebtors:
@@ -33,6 +33,12 @@ class ListedDebtors:
         self._vault, self._bank = vault, bank
         self._unrelated: set[tuple[bytes, bytes]] = set()
         """The pairs of an open hit and a payment that are known to stop no debtor."""
+        self.may_have_stops = False
+        """Whether a gateway must look for stops although instant payments are disabled."""
+
+    def detect_earlier_hits(self, connection: Connection) -> None:
+        """Set `may_have_stops` at start-up. Decided hits count, as a restore can reopen them."""
+        self.may_have_stops = connection.execute(_HITS.limit(1)).first() is not None
 
     def find_stopped(
         self, connection: Connection, payments: Sequence[tuple[message_store.MessageRow, Message]]

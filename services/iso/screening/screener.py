@@ -100,11 +100,12 @@ class MessageScreening:
         message number.
         """
         numbers = {number for number, verdict in verdicts.items() if verdict.status == REJECTED}
-        rejected = [
-            row
-            for row, message in payments
-            if row.number in numbers and not (message and self.is_instant(row, message))
-        ]
+        rejected = []
+        for row, message in (item for item in payments if item[0].number in numbers):
+            if message and self.is_instant(row, message):
+                self.debtors.may_have_stops = True  # it may predate a change of the setting
+            else:
+                rejected.append(row)
         return verdicts | dict.fromkeys(await self.find_undecided(payer, rejected), HELD)
 
     async def screen_rejected(
@@ -254,4 +255,6 @@ async def start_screening(
     is_forbidden = not holds_back_hits and (await database.read(read_policy, bank)).is_enforced
     if is_forbidden or await database.read(hits.holds_back_hits, bank) != holds_back_hits:
         await database.write_durably(hits.update_settings, bank, holds_back_hits=holds_back_hits)
-    return MessageScreening(database, vault, bank, unix_ms, holds_back_hits)
+    screening = MessageScreening(database, vault, bank, unix_ms, holds_back_hits)
+    await database.read(screening.debtors.detect_earlier_hits)
+    return screening

@@ -30,7 +30,8 @@ PASSED: Final = Table(
 - `root`: the commitment that the payment carries on the ledger.
 - `people`: the ids of the data subjects, 16 bytes each.
 - `word`: the receiver's signed acknowledgement.
-- `until_ms`: the payment's deadline, or NULL once the message is no longer pending.
+- `until_ms`: the payment's deadline, or NULL once the message is no longer pending. For a
+  withheld recall, the time of its next check.
 - `screened_ms`, `delivered_ms`: when a received message was found clear, and when the bank's
   payment hub was given it.
 """
@@ -52,12 +53,14 @@ OFFERS: Final = Table(
     Column("refusal", String(4)),
     Column("status", String(4)),
     Column("ended_ms", NUMBER),
+    Column("indexed_height", NUMBER, nullable=False),
 )
 """The instant payments that other banks have offered, by the key of their message in `PASSED`.
 
 - `answered_ms`: when the hub answered, or when the payment was found settled without an answer.
 - `refusal`: the hub's reason code, if it refused.
 - `status`: the latest status for the hub: ACWP, ACSC or RJCT. None follows after `ended_ms`.
+- `indexed_height`: the books' last block when the offer arrived. An honest bank pays after it.
 """
 IS_OPEN_OFFER: Final = OFFERS.c.ended_ms.is_(None)
 Index(

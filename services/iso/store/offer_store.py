@@ -29,6 +29,7 @@ class Offer(NamedTuple):
     refusal: str | None = None
     status: str | None = None
     ended_ms: int | None = None
+    indexed_height: int = 0
 
 
 class OpenOffer(NamedTuple):

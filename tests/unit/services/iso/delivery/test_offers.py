@@ -10,15 +10,19 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
-from sqlalchemy import delete
+from sqlalchemy import delete, update
 
 from tallystick.network.iso20022.message_proof import verify_message
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.proofs.verifier import Verifier
+from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.gap_tables import Gap
+from tallystick.services.iso.delivery.inbound_delivery import RECALL_RETRY_MS
+from tallystick.services.iso.delivery.lost_messages import BREACH_REASON
 from tallystick.services.iso.delivery.message_proofs import prove
 from tallystick.services.iso.delivery.offer_sender import OfferSender
+from tallystick.services.iso.delivery.sender import OutboundNotice
 from tallystick.services.iso.inquiries.payment_finder import FoundPayment
 from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.interbank.envelope import AWAITS_ANSWER, OFFER_DEFERRED
@@ -32,8 +36,11 @@ from tallystick.services.iso.store.interbank_tables import OFFERS
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
-from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
-from tests.unit.services.iso.delivery.test_lost_messages import lose_messages
+from tests.unit.services.iso.delivery.gateways import (
+    lose_messages,
+    make_outbound_payment,
+    open_gateways,
+)
 from tests.unit.services.iso.instant_samples import (
     build_answer,
     build_instant,
@@ -149,15 +156,19 @@ async def test_deadline_is_inclusive_and_only_blocks_decide(banks):
 
 async def test_gap_justifies_no_rejection_even_if_accepted(banks):
     payment = await accept(banks)
+    height = len(payment.ledger.blocks)
     payment.seal(5_000)
     await payment.birch.index()
 
-    def decide(snapshot, begin_ms):
-        gap = Gap(2, 2, payment.deadline_ms + begin_ms, payment.deadline_ms + 4_000, 0, True)
+    def decide(snapshot, begin_ms, last=height + 1):
+        gap = Gap(2, last, payment.deadline_ms + begin_ms, payment.deadline_ms + 4_000, 0, True)
         return list(payment.birch.statuses._decide_offers(replace(snapshot, gaps=(gap,))))
 
     assert await payment.birch.books.run_query(decide, -1) == []
     assert await payment.birch.books.run_query(decide, 1) == ["RJCT"]
+    assert await payment.birch.books.run_query(decide, -9_000, height) == ["RJCT"]  # offered later
+    payment.seal(7_200_000)
+    assert await payment.fetch() == ["RJCT AB03"]  # the gap is filled
 
 
 async def test_offer_needs_the_setting_and_a_current_deadline(banks):
@@ -186,6 +197,13 @@ async def test_late_answer_changes_nothing_and_status_awaits_the_hub(banks):
         await payment.birch.index_and_deliver()
         await payment.birch.statuses.report_due()
     assert await payment.fetch() == ["RJCT AB05"]
+    payment.seal(6 * 3_600_000)
+    await payment.birch.index_and_deliver()
+    assert not await payment.birch.database.read(interbank_store.existing_keys, [payment.key])
+    plain = replace(payment.outbound, until_ms=payment.ledger.now_ms + 600_000)
+    assert [reply.code for reply in await payment.alder.sender.hand_over(BIRCH, [plain])] == [
+        "AB05"
+    ]
 
 
 async def test_first_answer_and_one_status_win_between_instances(banks):
@@ -318,11 +336,59 @@ async def test_request_by_transaction_id_never_rejects_a_settled_payment(banks):
     assert [await ask(), await ask("BANKITMM")] == ["ACSC", "RJCT"]
 
 
-async def test_request_rejects_no_payment_whose_lost_message_will_be_delivered(banks):
+async def test_late_payment_whose_offer_is_lost_gets_a_case(banks, monkeypatch):
     payment = await accept(banks)
     await lose_offers(payment.birch)
     payment.pay(late_ms=1, is_honest=False)  # as a bank without instant payments may
     assert await payment.investigate() == "PDNG"
+    reasons, search = [], payment.birch.lost_messages
+    monkeypatch.setattr(f"{search.__module__}.hold_credit", lambda *args: reasons.append(args[-1]))
+    await search.recover()
+    assert (await payment.fetch(), await payment.investigate()) == ([], "RJCT")
+    payment.seal(6_000)
+    await search.recover()
+    assert reasons == [BREACH_REASON]
+
+
+async def test_late_ordinary_payment_is_delivered_unless_it_may_have_been_offered(banks):
+    untimed = Payment(banks, partial(re.sub, "<AccptncDtTm>.*</AccptncDtTm>", ""))
+    for payment in untimed, Payment(banks, lead_ms=1_000):
+        (payment.root,) = await payment.alder.sender.hand_over(BIRCH, [payment.outbound])
+        payment.pay(late_ms=1, is_honest=False)
+        await payment.birch.index()
+        if payment is untimed:
+            await lose_offers(payment.birch)
+        await payment.alder.sender.resend(BIRCH, [payment.key.id], payment.ledger.now_ms)
+        assert await payment.fetch() == ["received"]
+
+
+@pytest.mark.parametrize("is_cleared", [True, False])
+async def test_recall_of_withheld_payment_is_acknowledged_and_never_overtakes_it(banks, is_cleared):
+    alder, birch = banks
+    birch.holds_back_hits = True
+    birch.start()
+    payment = await accept(banks)
+    payment.pay()
+    payment.seal(1)
+    assert await payment.fetch() == ["ACWP"]
+    text = sample_document("camt.056.001.08").replace(UETR, payment.uetr)
+    recall = OutboundNotice(b"\7" * 32, payment.key.id, parse_single_message(text))
+    for hours in (2, 4):
+        assert await alder.sender.tell(BIRCH, [recall]) == [None]
+        payment.seal(hours * 3_600_000)
+        assert await payment.fetch() == []
+    birch.start()
+    if is_cleared:
+        clear = update(REQUESTS).values(is_clear=True)
+        await birch.database.write(lambda connection: connection.execute(clear).rowcount)
+    else:
+        await birch.database.write(interbank_store.mark_returned, [payment.key])
+    for expected in ["ACSC", "received"], ["received"], []:
+        payment.ledger.now_ms += RECALL_RETRY_MS
+        assert await payment.fetch() == (expected if is_cleared else [])
+    assert await payment.investigate() == ("ACSC" if is_cleared else "ACWP")
+    key = payment.key._replace(id=recall.notice)
+    assert not await birch.database.write(interbank_store.lock_states, [key])
 
 
 async def test_offer_and_its_return_keep_their_own_statuses(banks):

@@ -20,6 +20,7 @@ def upgrade() -> None:
         sa.Column("refusal", sa.String(4)),
         sa.Column("status", sa.String(4)),
         sa.Column("ended_ms", _NUMBER),
+        sa.Column("indexed_height", _NUMBER, nullable=False),
     )
     op.create_index(
         "instant_offers_open",
