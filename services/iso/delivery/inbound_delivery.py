@@ -87,7 +87,7 @@ _NOTICES: Final = (
     .order_by(PASSED.c.until_ms)
     .limit(DELIVERY_BATCH_MAX)
 )
-"""Messages without a payment of their own, such as recalls."""
+"""Messages that carry no payment, such as recalls."""
 
 log = structlog.get_logger("iso")
 
