@@ -72,8 +72,8 @@ def finish(db, message_type, reference, status):
 
 def handle_status(db, report):
     if report.type == "pacs.002" and report.is_final:
-        # After AM05, an earlier payment with the same UETR may have settled.
-        status = "REVIEW" if report.reason == "AM05" else report.status
+        # After AM05, a payment with this UETR may have settled. MS03 may be a sanctions hit.
+        status = "REVIEW" if report.reason in ("AM05", "MS03") else report.status
         finish(db, report.original_type, report.reference, status)
 
 

@@ -232,7 +232,7 @@ def prove_message(
         as_json,
         {"file": str(out)},
         f"Wrote the proof of this payment's {subject} to {out}. Verify it with: tallystick "
-        f"receipt verify {out}",
+        f"receipt verify {out} --genesis GENESIS_FILE",
     )
 
 

@@ -25,6 +25,7 @@ from tallystick.cli.wallet_support.output import (
     Finished,
     escape_controls,
     exit_with_error,
+    format_timestamp,
     show_json,
     show_pairs,
     show_table,
@@ -335,6 +336,7 @@ def verify_saved_message(
             "paid": f"{payment.amount} {payment.asset}",
             "payer": payment.payer.hex(),
             "payee": payment.payee.hex(),
+            "time": format_timestamp(verification.time_ms or 0),
         }
     )
     typer.echo(escape_controls(document))

@@ -13,8 +13,12 @@ from tallystick.cli.wallet_support.outcome_output import (
 from tallystick.cli.wallet_support.output import escape_controls, show_json
 from tallystick.network.proofs.non_inclusion import NonInclusionProof
 from tallystick.network.proofs.payment_details import ACTION_RESULTS, ExpectedPayment
+from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.proofs.verification_result import EXIT_INTERIM, Check, Verdict
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Transaction
+from tallystick.wallet.core.marker_transactions import parse_rejection_code
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
 
@@ -78,12 +82,12 @@ def show_verification_result(
         headline = f"VERIFIED, assurance {result.assurance}: never ordered, and never can be"
         typer.secho(headline, fg="green", bold=True)
     else:
-        _show_receipt_headline(result)
+        _show_receipt_headline(result, proof.transaction)
     if result.ok:
         show_details(details)
 
 
-def _show_receipt_headline(result: Verdict) -> None:
+def _show_receipt_headline(result: Verdict, transaction: Transaction) -> None:
     """Print the line that says what a verified receipt proves."""
     is_interim = result.exit_code == EXIT_INTERIM
     prefix = f"VERIFIED AS OF HEIGHT {result.height} ONLY" if is_interim else "VERIFIED"
@@ -91,6 +95,12 @@ def _show_receipt_headline(result: Verdict) -> None:
     if result and result.action:
         status_text = f"{ACTION_RESULTS[result.action]}. This receipt does not prove a payment"
     reason = f" ({result.reason.code}: {result.reason.sentence})" if result.reason else ""
+    code = parse_rejection_code(transaction.id, transaction.payload_root)
+    if code and is_marker(transaction) and result.reason is RejectReason.SAME_ACCOUNT:
+        reason = (
+            f" by the gateway with {escape_controls(code)}. This marker, whose amount is a "
+            "placeholder, has used the payment's id"
+        )
     suffix = ". This is not the payment's final outcome" if is_interim else ""
     headline = f"{prefix}, assurance {result.assurance}: {status_text}{reason}{suffix}"
     typer.secho(headline, fg="yellow" if is_interim else "green", bold=True)

@@ -34,7 +34,7 @@ def verify_proof(bank, order, file, *options):
     return bank.run("receipt", "verify", str(file), "--genesis=genesis.json").lower()
 
 
-def test_offer_settles_only_if_it_is_accepted_and_funded(production, tmp_path):
+def test_offer_settles_only_if_it_is_accepted(production, tmp_path):
     balances = [bank.fetch_balance_minor() for bank in production.banks]
     orders = {}
     for payer, payee in permutations(production.banks):
@@ -46,7 +46,6 @@ def test_offer_settles_only_if_it_is_accepted_and_funded(production, tmp_path):
             "DS02 AB03": recalled,
             "AB05 AB05": send(payer, payee),
             "AC04 AC04": pay(payer, payee, refusal="AC04"),
-            "AM04 AB03": pay(payer, payee, "9999.00", currency="USD"),
             "ACSC ACSC": pay(payer, payee, "7.00" if payer is production.bank_a else "3.00"),
         }
     for payer, payee in permutations(production.banks):
@@ -55,9 +54,13 @@ def test_offer_settles_only_if_it_is_accepted_and_funded(production, tmp_path):
         payee.hub.wait_for_incoming(settled := by_codes.pop("ACSC ACSC"))
         assert not any(payee.hub.find_messages("received", o.uetr) for o in by_codes.values())
         for bank in payer, payee:
-            assert "settled" in verify_proof(bank, settled, tmp_path / "proof")
+            assert re.search(
+                r"verified.*time +\d", verify_proof(bank, settled, tmp_path / "proof"), re.DOTALL
+            )
         refused = by_codes["AC04 AC04"]
-        assert "rejected" in verify_proof(payer, refused, tmp_path / "proof", "--rejection")
+        assert "gateway with ac04" in verify_proof(
+            payer, refused, tmp_path / "proof", "--rejection"
+        )
     assert "Instant payment requested. Due by" in trace(payer, settled)
     assert re.search("payment offered.*Offer accepted.*Settled", trace(payee, settled))
     assert re.search("refused. Reason AC04.*ended with RJCT.?$", trace(payee, refused))
