@@ -18,6 +18,7 @@ from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.proofs.verification_result import EXIT_INTERIM, Check, Verdict
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.core.marker_transactions import parse_rejection_code
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt
@@ -82,7 +83,7 @@ def show_verification_result(
         headline = f"VERIFIED, assurance {result.assurance}: never ordered, and never can be"
         typer.secho(headline, fg="green", bold=True)
     else:
-        _show_receipt_headline(result, proof.transaction)
+        _show_receipt_headline(result, decode(proof.transaction))
     if result.ok:
         show_details(details)
 
