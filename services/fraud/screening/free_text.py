@@ -9,7 +9,7 @@ keys, so romanization variants are found, but typing errors are not.
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from itertools import combinations
+from itertools import combinations, pairwise
 from typing import Final
 
 from tallystick.services.fraud.screening.entries import BIC8, ListEntry
@@ -31,6 +31,16 @@ _BIC11: Final = 11
 _WORD: Final = re.compile(r"[^\W_]+(?:['’][^\W_]+)*")
 _IDENTIFIER: Final = re.compile(r"[^\W_]{8,}")
 _LINE_BREAK: Final = re.compile(r"\n|\b(?:c/o|care of|attn)\b([^,\n]*)", re.IGNORECASE)
+_PLACE: Final = re.compile(
+    r"\b(?:all[eé]e|ave?|avda|avenida|avenue|bd|boulevard|calle|camino|carrera|chemin|colonia|corso"
+    r"|galeria|hotel|jalan|piazza|place|plaza|quai|rua|rue|saint|san|santa|ul|ulitsa|via|viale)"
+    r"\b[ .-]+[^\W\d][^,\d\n]*"
+    r"|\b(?:[^\W\d]+[ -]){1,3}(?:allee|ave|avenue|bldg|blvd|boulevard|building|center|centre"
+    r"|district|drive|estate|hotel|house|lane|park|place|platz|plaza|rd|road|square|st|str"
+    r"|stra(?:ss|ß)e|street|tower|way|weg)\b|,",
+    re.IGNORECASE,
+)
+"""The name of a street, building or town, by its first or last word, or a comma."""
 _TWO_WORDS: Final = re.compile(r"[^\W\d_]{2}[\W_]+[^\W_]|[^\W_][\W_]+[^\W\d_]{2}")
 
 
@@ -77,7 +87,7 @@ class PhraseFinder:
     def find_whole_names(self, fields: str, *others: "PhraseFinder") -> list[str]:
         """Return the listed identifiers in NUL-separated fields, and the phrases that have every
         word of a longer name, spelled as listed. Addresses are full of partial and similar names,
-        so a name of two words must also fill a line, or follow "c/o".
+        so a name of two words must also fill a line, follow "c/o", or be outside a place's name.
         """
         finders, phrases = (self, *others), []
         for word in _IDENTIFIER.findall(fields):
@@ -89,8 +99,10 @@ class PhraseFinder:
                 spans = combinations(range(len(words) + 1), 2)
                 runs = {frozenset(words[start:end]) for start, end in spans}
                 lines = map(_list_significant_words, filter(None, _LINE_BREAK.split(text)))
-                whole_lines = {frozenset(word.text for word in line) for line in lines}
-                runs = {run for run in runs if len(run) > 2 or run in whole_lines}
+                parts = map(_list_significant_words, _PLACE.split(text))
+                pairs = (list(pair) for part in parts for pair in pairwise(part))
+                allowed = {frozenset(word.text for word in group) for group in (*lines, *pairs)}
+                runs = {run for run in runs if len(run) > 2 or run in allowed}
                 phrases += [phrase for finder in finders if runs & finder._whole_names]
         return list(dict.fromkeys(phrases))
 

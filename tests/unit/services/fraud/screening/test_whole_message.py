@@ -81,6 +81,12 @@ def test_listed_value_is_a_hit_in_every_field():
     [
         ("Cdtr/PstlAdr/AdrLine", f"c/o {NAME} Ltd, 4 Quay Road", True),
         ("Cdtr/PstlAdr", "<AdrLine>for Oskel Yurievich</AdrLine><AdrLine>Varnik</AdrLine>", True),
+        ("Cdtr/PstlAdr/AdrLine", f"{NAME}, 12 Rue Haute", True),
+        ("Cdtr/PstlAdr/AdrLine", f"{NAME} Rue Haute 12", True),
+        ("Cdtr/PstlAdr/AdrLine", f"{NAME} 4 Quay Road", True),
+        ("Cdtr/PstlAdr/AdrLine", f"4 Quay Road {NAME}", True),
+        ("Cdtr/PstlAdr/AdrLine", f"12 Rue {NAME}", False),
+        ("Cdtr/PstlAdr/AdrLine", f"4 {NAME} Road, Meadow", False),
         ("Cdtr/Id/PrvtId/Othr/Id", "x 1234567", True),
         ("CdtrAcct/Id/Othr/Id", "FR14 2004 1010 0505 0001 3M02 606", True),
         ("Envlp", f'<a xmlns="urn:y" owner="{NAME}"></a>', True),
