@@ -9,6 +9,7 @@ Different spellings of the same identifier give the same text:
 """
 
 import re
+from collections.abc import Collection, Iterator
 from typing import Final
 from unicodedata import normalize
 
@@ -27,6 +28,7 @@ destroys its key.
 HEAD_OFFICE: Final = "X" * 3
 """The branch code of an 11-character BIC that denotes the head office."""
 _FOLDED_MAX: Final = 280
+_NUMBER_PREFIX: Final = re.compile(r"^(?:iban:.{4}|number:.*/)")
 
 
 def ledger_account_identifier(account: bytes) -> str:
@@ -44,6 +46,20 @@ def account_number_identifier(bic: str, number: str) -> str:
     """
     bank = _alphanumeric_upper(bic)
     return f"number:{bank.removesuffix(HEAD_OFFICE) if len(bank) == 11 else bank}/{_alphanumeric_upper(number)}"
+
+
+def iter_bban_pairs(marks: Collection[str], others: Collection[str]) -> Iterator[tuple[str, str]]:
+    """Yield each pair from the two collections that is an IBAN and its BBAN, in either order.
+
+    A BBAN includes its bank's code, so the bank that an account number comes with is ignored.
+    """
+    by_number: dict[str, list[str]] = {}
+    for other in others:
+        by_number.setdefault(_NUMBER_PREFIX.sub("", other), []).append(other)
+    for mark in marks:
+        for other in by_number.get(_NUMBER_PREFIX.sub("", mark), ()):
+            if mark.startswith(NUMBER_MARK) != other.startswith(NUMBER_MARK):
+                yield mark, other
 
 
 def name_identifier(name: str) -> str:

@@ -261,11 +261,13 @@ class Vault:
 
     def list_own_identifiers(self, person: bytes) -> list[str]:
         """Return the identifiers of exactly this id, without those of the person's other ids."""
+        return list(self.find_identifiers([person]))
+
+    def find_identifiers(self, ids: Collection[bytes]) -> dict[str, bytes]:
+        """Return the unique identifiers of exactly these ids, each with its id."""
         cipher = self.cipher_for_identifiers
-        pairs = self.keys.read(
-            lambda keys: persons.fetch_identifiers_by_person(keys, cipher, [person])
-        )
-        return [identifier for _, identifier in pairs]
+        pairs = self.keys.read(lambda keys: persons.fetch_identifiers_by_person(keys, cipher, ids))
+        return {identifier: id_ for id_, identifier in pairs}
 
     def find_own_ids(self, marks: Iterable[str]) -> list[bytes]:
         """Return the id of each of these unique identifiers that is known, in order."""

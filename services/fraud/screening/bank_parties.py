@@ -28,7 +28,7 @@ from tallystick.services.books.compliance.screening.requests import (
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.screening.account_holders import AccountHolders
 from tallystick.services.personal_data import payee_directory
-from tallystick.services.personal_data.identifiers import ledger_account_identifier
+from tallystick.services.personal_data.identifiers import iter_bban_pairs, ledger_account_identifier
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
@@ -120,6 +120,8 @@ def read_payment_parties(
     for identifier in identifiers if frozen else ():
         if customer := frozen.get(_strip_branch(identifier)):
             parties_by_identifier[identifier].append(customer)
+    for identifier, other in iter_bban_pairs(identifiers, frozen) if frozen else ():
+        parties_by_identifier[identifier].append(frozen[other])
     results = []
     for key, payment in zip(keys, payments, strict=True):
         message_parties = request_parties.get(key, ())

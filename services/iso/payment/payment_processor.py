@@ -26,6 +26,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.store.approvals import StoredApproval
+from tallystick.services.books.database.store.customer_payments import add_customer_payments
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment, SendResults
 from tallystick.services.iso.messages.bank_codes import is_same_bank
@@ -362,6 +363,8 @@ class PaymentProcessor:
         rejections, unsaved = await customers.find_rejections(self._wallet.account, payments)
         if ids := [item.row.key for item in routed if item.terms.deadline_ms]:  # before any offer
             rejections |= await self._ledger.restrictions.find_frozen(ids, unsaved.values())
+            if rows := [unsaved[id_] for id_ in unsaved.keys() & rejections]:
+                await self._database.write_durably(add_customer_payments, rows)
         accepted = []
         for payment in routed:
             if (rejection := rejections.get(payment.row.key)) is None:
