@@ -242,7 +242,8 @@ def _decide_change(options: WalletOptions, text: str, *, is_approval: bool, json
 
 
 def _load_reviewer_key(options: WalletOptions) -> Signer:
-    if not options.keystore:
+    own_keystore = options.folder / "wallets" / f"{options.name}.keystore.json"
+    if not (options.keystore or (options.name and own_keystore.exists())):
         raise BadFile("this decision must be signed", hint="Pass your own key with --keystore.")
     return options.load_signer()
 

@@ -14,6 +14,7 @@ from tallystick.services.books.compliance.alerts.store import (
     raise_alerts,
 )
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.endpoints import Endpoints, Silent
 from tallystick.wallet.transport.responses import BRACKETS_MAX
 from tests.books.harness import BooksHarness
@@ -125,3 +126,14 @@ def test_lost_decision_response_is_reported_as_unknown(harness, monkeypatch):
     code, output = harness.command("clear", "2", harness.other, "--reason", "A namesake.", "--json")
     assert (code, json.loads(output)["error"]["code"]) == (3, "DECISION_UNKNOWN")
     assert list_hit_states(harness) == [(1, "open", 2)]
+
+
+def test_decision_is_signed_with_the_named_officers_keystore(tmp_path, monkeypatch):
+    monkeypatch.setattr("tallystick.wallet.keys.external.open_signer", lambda path, _: path)
+    options = WalletOptions(network=tmp_path, name="olga-berg")
+    with pytest.raises(BadFile, match="must be signed"):
+        hits._load_reviewer_key(options)
+    keystore = tmp_path / "wallets" / "olga-berg.keystore.json"
+    keystore.parent.mkdir()
+    keystore.touch()
+    assert hits._load_reviewer_key(options) == keystore

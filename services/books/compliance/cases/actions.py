@@ -156,7 +156,7 @@ async def change_case(
     def apply_change(connection: Connection) -> int:
         lock_access_log_head(connection, key.bank)
         case = require_case(connection, key)
-        events = [event]
+        events, signed = [event], (change.signature, officer.name)
         if event.kind is EventKind.REOPENED:
             if case.closed_ms is None:
                 raise bad_field_error("The case is already open.")
@@ -167,12 +167,10 @@ async def change_case(
             _require_no_new_alert(connection, key, change.version)
             hit_decisions.require_hits_decided(connection, vault, key, CaseOutcome(event.value))
         elif payment is not None:
-            events = [
-                payment_decisions.decide_payment(connection, payment, event, change.signature)
-            ]
+            events = [payment_decisions.decide_payment(connection, payment, event, *signed)]
         elif event.alert:
             events = hit_decisions.decide_hit(
-                connection, vault, key, event, no_freeze_reason, change.signature
+                connection, vault, key, event, no_freeze_reason, *signed
             )
         else:
             _require_event_capacity(case)

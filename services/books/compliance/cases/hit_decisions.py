@@ -28,7 +28,11 @@ from tallystick.services.books.compliance.screening.releases import (
     build_clearance,
     revoke_unused_releases,
 )
-from tallystick.services.books.compliance.screening.signed_log import add_signature, read_policy
+from tallystick.services.books.compliance.screening.signed_log import (
+    add_signature,
+    name_signer,
+    read_policy,
+)
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Officer
 from tallystick.services.personal_data.vault import Vault
@@ -51,13 +55,14 @@ def decide_hit(
     event: NewEvent,
     no_freeze_reason: str,
     signature: str,
+    user: str,
 ) -> list[NewEvent]:
     """Clear or confirm the hit of the event's alert, and return the events to append."""
     hit = _load_case_hits(connection, vault, key).get(event.alert)
     if hit is None:
         raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
     if event.kind is EventKind.HIT_CLEARED:
-        return [_approve_hit_clearance(connection, key.bank, hit, event, signature)]
+        return [_approve_hit_clearance(connection, key.bank, hit, event, signature, user)]
     should_freeze = not no_freeze_reason
     if not should_freeze and hit.freeze_state == "done":
         raise bad_field_error("The accounts are already frozen. Lift that on their controls page.")
@@ -110,13 +115,15 @@ def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) 
 
 
 def _approve_hit_clearance(
-    connection: Connection, bank: int, hit: Hit, event: NewEvent, signature: str
+    connection: Connection, bank: int, hit: Hit, event: NewEvent, signature: str, user: str
 ) -> NewEvent:
     if hit.state == "cleared":
         raise bad_field_error("The hit is already cleared.")
     is_approved = True
-    if read_policy(connection, bank).is_enforced:
-        is_approved = add_signature(connection, bank, build_clearance(hit), signature)
+    if (policy := read_policy(connection, bank)).is_enforced:
+        release = build_clearance(hit)
+        is_approved = add_signature(connection, bank, release, signature)
+        event = replace(event, text=name_signer(policy, release, signature, user, event.text))
     elif requires_dual_approval_to_clear(connection, bank):
         if hit.first_approver == event.author:
             raise bad_field_error(

@@ -16,6 +16,7 @@ from tallystick.services.books.compliance.screening.hits import requires_dual_ap
 from tallystick.services.books.compliance.screening.releases import build_payment_release
 from tallystick.services.books.compliance.screening.signed_log import (
     add_signature,
+    name_signer,
     read_policy,
     withdraw_proposal,
 )
@@ -48,7 +49,7 @@ def read_alert_payment(snapshot: ReadSnapshot, key: CaseKey, alert: str) -> Enfo
 
 
 def decide_payment(
-    connection: Connection, enforcement: Enforcement, event: NewEvent, signature: str
+    connection: Connection, enforcement: Enforcement, event: NewEvent, signature: str, user: str
 ) -> NewEvent:
     """Order a return or waive a step, and return the event to append. The caller holds the bank's
     lock, under which the payment and its hits are read again.
@@ -63,11 +64,12 @@ def decide_payment(
         raise bad_field_error(error)
     action = "return" if is_return else "waive"
     is_approved = True
-    if read_policy(connection, payment.bank).is_enforced:
+    if (policy := read_policy(connection, payment.bank)).is_enforced:
         release = build_payment_release("return_payment" if is_return else "waive_step", payment)
         if payment.approved_action != action:  # a later decision has voided any first approval
             withdraw_proposal(connection, payment.bank, release.sentence)
         is_approved = add_signature(connection, payment.bank, release, signature)
+        event = replace(event, text=name_signer(policy, release, signature, user, event.text))
     elif requires_dual_approval_to_clear(connection, payment.bank):
         is_approved = payment.approved_action == action
         if is_approved and payment.first_approver == event.author:

@@ -61,7 +61,7 @@ async def decide_change(
     author = await asyncio.to_thread(pseudonymize_subject, books.keys, officer.name)
 
     def write(connection: Connection) -> list[ScreeningChange]:
-        signed_log.lock_policy(connection, bank)
+        policy = signed_log.lock_policy(connection, bank)
         proposals = {item.id: item for item in signed_log.list_proposals(connection, bank)}
         if (proposal := proposals.get(change_id)) is None:
             raise bad_field_error("No such change is waiting. List the changes again.")
@@ -72,6 +72,7 @@ async def decide_change(
         else:
             signed_log.add_signature(connection, bank, proposal.change, signature)
         text = f"{'declined' if signature is None else 'signed'}: {proposal.statement}"
+        text = signed_log.name_signer(policy, proposal.change, signature or "", officer.name, text)
         access = access_log.Access(bank, now_ms, author, access_log.AccessAction.DECISION, text)
         access_log.append_access_log_entry(connection, access)
         return list_changes(connection, bank)

@@ -1,5 +1,6 @@
 """Stores each bank's screening log (`policy`), and the proposals that wait for signatures."""
 
+import re
 from contextlib import suppress
 from copy import copy
 from hashlib import sha256
@@ -108,11 +109,7 @@ def add_signature(connection: Connection, bank: int, change: Change, signature: 
         raise bad_field_error("The screening log is invalid. Ask the operator to run bank setup.")
     if not signature:
         raise SignatureRequired(policy.build_statement(change))
-    signer: dict[bytes, bytes] = {}
-    with suppress(ValueError):
-        raw = normalize_low_s(bytes.fromhex(signature.removeprefix("0x"))[:64])
-        signer = policy.find_signers(Entry(change, [raw]))
-    if not signer:
+    if not (signer := _find_signer(policy, change, signature)):
         raise bad_field_error(
             "The signature is not a reviewer's, or the decision has changed since you read it. "
             "Sign again with the key that bank.toml lists for you."
@@ -126,6 +123,16 @@ def add_signature(connection: Connection, bank: int, change: Change, signature: 
     else:
         _store_proposal(connection, bank, Entry(change, [*signer.values()]))
     return bool(earlier)
+
+
+def name_signer(policy: Policy, change: Change, signature: str, user: str, text: str) -> str:
+    """Return a text for the audit trail, which names the signer if another user submitted it."""
+    keys = _find_signer(policy, change, signature) if signature else {}
+    words = re.findall(r"\w+", user.rpartition("/")[2].casefold())
+    for name, key in policy.reviewers.items():
+        if key in keys and re.findall(r"\w+", name.casefold()) != words:
+            return f"(Signed with the key of {name}.) {text}"
+    return text
 
 
 def list_proposals(connection: Connection, bank: int) -> list[Proposal]:
@@ -144,6 +151,13 @@ def withdraw_proposal(connection: Connection, bank: int, subject: str) -> list[b
     entries = _load_proposals(connection, bank, subject=subject)
     connection.execute(delete(PROPOSALS).filter_by(bank=bank, subject=subject))
     return entries[0].signatures if entries else []
+
+
+def _find_signer(policy: Policy, change: Change, signature: str) -> dict[bytes, bytes]:
+    with suppress(ValueError):
+        raw = normalize_low_s(bytes.fromhex(signature.removeprefix("0x"))[:64])
+        return policy.find_signers(Entry(change, [raw]))
+    return {}
 
 
 def _load_proposals(connection: Connection, bank: int, **filters: str) -> list[Entry]:

@@ -136,6 +136,15 @@ async def test_clearance_needs_two_reviewers_keys_and_outlives_their_departure(d
     assert await desk.is_hit() is False
 
 
+async def test_history_names_a_signer_who_is_not_the_tokens_holder(desk):
+    keys = {"Olga": OLGA.key, "Omar Lindt": OMAR.key}
+    await desk.write(update_log, desk.bank.vault, ALDER, SETTINGS, keys, desk.pin)
+    await desk.clear(OLGA, OMAR)
+    case = await desk.bank.books.run_query(load_case_file, OFFICER, 1)
+    texts = {event.text for event in case.history if event.text}
+    assert texts == {"Checked.", "(Signed with the key of Omar Lindt.) Checked."}
+
+
 async def test_removed_reviewers_first_signature_is_void(desk):
     await desk.clear(OLGA)
     await desk.set_up((OMAR, EVE))
