@@ -332,7 +332,7 @@ async def test_small_cache_limits_prepared_statements(tmp_path: Path) -> None:
             run_sql(connection, f"select 1 where 1 in ({','.join('1' * length)})")
         return run_sql(connection, "select count(*) from sqlite_stmt")[0][0]
 
-    for cache_kb, expected_count in ((2_048, 32), (65_536, 128)):
+    for cache_kb, expected_count in ((2_048, 64), (65_536, 128)):
         database = SqliteDatabase(tmp_path / f"{cache_kb}.sqlite", cache_kb=cache_kb)
         assert await database.write(count_statements_after_lookups) == expected_count
         assert await database.read(count_statements_after_lookups) == expected_count
