@@ -91,7 +91,7 @@ class _HubControl:
     def _run(self, *arguments: str) -> str:
         try:
             command = [*shlex.split(self.command), *arguments]
-            return subprocess.check_output(command, text=True, timeout=self.timeout_s)  # noqa: S603
+            return subprocess.check_output(command, text=True, timeout=self.timeout_s)  # noqa: S603  # the user's own command
         except (OSError, ValueError, subprocess.SubprocessError) as error:
             fail(f"`{self.command} {arguments[0]}` failed: {error}")
 

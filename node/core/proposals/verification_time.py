@@ -10,7 +10,7 @@ from tallystick.node.core.events import BodyVerdict, CheckedBody
 
 
 def _count_signatures(results: Iterable[BodyVerdict]) -> int:
-    return sum([len(each.transaction.witnesses) for each in results if type(each) is CheckedBody])
+    return sum([len(body.transaction.witnesses) for body in results if type(body) is CheckedBody])
 
 
 @dataclass(slots=True)

@@ -167,7 +167,7 @@ class WaitingTimeMonitor:
             by_entry.setdefault(pending.entry, []).append(pending)
         forwarded, count_max = by_entry.pop(leader, []), OWN_WAITING_MAX // max(1, faults)
         omitted = {
-            entry: [each for each in queue[:count_max] if each.number not in self._sent_rounds]
+            entry: [item for item in queue[:count_max] if item.number not in self._sent_rounds]
             for entry, queue in by_entry.items()
             if entry != NO_ENTRY_NODE
         }

@@ -41,7 +41,7 @@ class RoutedPayment:
         return OutgoingPayment(self.row.key, self.message, self.amount, exponent, may_hold)
 
     def to_outbound(self, payer: bytes, message: Message) -> OutboundPayment:
-        """Return what the payee's bank is told, given the interbank form of its message."""
+        """Return the announcement to the payee's bank, given the interbank form of its message."""
         return OutboundPayment(
             self.row.key,
             payer,

@@ -1,6 +1,6 @@
 """Combines concurrent calls into batches, so that they share a database commit (group commit).
 
-An idle batcher starts at once. Calls that arrive during a batch, or its pause, form the next one.
+An idle batcher starts immediately. Calls during a batch, or its pause, form the next one.
 """
 
 import asyncio
