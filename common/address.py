@@ -56,7 +56,6 @@ def _is_encodable_host(host: str) -> bool:
 
 
 def is_ip_address(host: str) -> bool:
-    """Return whether `host` is an IP address."""
     try:
         ipaddress.ip_address(host)
     except ValueError:

@@ -11,7 +11,6 @@ PLACEHOLDER_URL: Final = "git+https://HOST/PATH/tallystick.git"
 
 
 def pip_install_command(*extras: str) -> str:
-    """Return the pip command that installs the given extras of this package."""
     requirement = f"tallystick[{','.join(extras)}]"
     return f'pip install "{requirement} @ {_find_install_source()}"'
 

@@ -29,7 +29,6 @@ class SafeStream:
 
     @property
     def encoding(self) -> str:
-        """The encoding of the underlying stream."""
         return getattr(self._stream, "encoding", None) or "utf-8"
 
     def write(self, text: str) -> int:

@@ -351,8 +351,6 @@ class Crypto(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """The timeouts of a consensus engine."""
-
     view_timeout_ms: int
     """How long to wait for a final block before replacing the leader. Doubles after each failed
     attempt, up to `view_timeout_ms_max`.

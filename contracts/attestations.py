@@ -49,7 +49,6 @@ def attest(working_set: WorkingSet, transaction: Attest, sender: Account) -> Dec
 
 
 def _may_attest(working_set: WorkingSet, transaction: Attest, sender: Account) -> bool:
-    """Return whether the sender holds a role that may attest to the transaction's subject."""
     level = working_set.level
     bank = sender.participant
     sender_id = transaction.account
@@ -87,7 +86,6 @@ def _get_service_assessment(
 
 
 def decode_assessment(subject: int, value: int) -> Assessment:
-    """Return the results that an attestation with this subject and value contains."""
     if subject == Subject.SCORE:
         return Assessment(score=value)
     if subject == Subject.SCREENING:

@@ -48,5 +48,4 @@ def may_replace_keys(account: Account, holder: Account) -> bool:
 
 
 def is_issuer_root(account: Account, asset: Asset) -> bool:
-    """Return whether `account` is the root account of the asset's issuer."""
     return account.serial == ROOT_SERIAL and account.participant == asset.issuer

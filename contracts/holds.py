@@ -339,7 +339,6 @@ _OUTCOME_BY_CAUSE: Final[dict[int, tuple[Status, RejectReason | None]]] = {
 
 
 def decode_held_payment(record: WaitingRecord) -> Payment:
-    """Return the payment that a record holds."""
     payment = decode_canonical(record.payment)
     return (
         payment

@@ -50,7 +50,6 @@ def include_former_keys(
 
 
 def keys_digest(account: Account) -> bytes:
-    """Return the digest of an account's current keys and threshold."""
     return _SIGNING_KEYS.hash(msgpack.encode((account.threshold, account.keys)))
 
 

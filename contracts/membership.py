@@ -207,7 +207,6 @@ def _replace_validator(
     new_member: MemberEntry,
     checkpoint_keys: tuple[CheckpointKey, ...],
 ) -> Decision:
-    """Apply a bank's validated replacement of its validator."""
     bank = old_member.participant
     keeps_id = new_member.id == old_member.id
     other_members = [entry for entry in membership.members if entry.id != old_member.id]

@@ -156,7 +156,6 @@ class QueueBook:
         return self._open_queues[bank, asset]
 
     def get_queue_for_update(self, bank: int, asset: str) -> BankQueue:
-        """Return a queue that the caller changes."""
         self.changed_banks.setdefault(asset, set()).add(bank)
         self.stopped_accounts_cache.pop((bank, asset), None)
         return self.get_queue(bank, asset)

@@ -114,7 +114,6 @@ def _may_resolve(
     key: bytes,
     record: PendingRecord,
 ) -> bool:
-    """Return whether the sender may apply this action to a pending instruction."""
     if resolution.action in _CAPTURER_ACTIONS:
         return resolution.account == record.capturer
     if resolution.action == ResolveAction.CANCEL:

@@ -49,7 +49,6 @@ class Signer(NamedTuple):
 
 
 def get_signer(transaction: Transaction) -> Signer:
-    """Return a transaction's sender with the keys that signed it."""
     return Signer(transaction.account, tuple(witness.key for witness in transaction.witnesses))
 
 

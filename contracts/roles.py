@@ -45,13 +45,11 @@ def get_role_holder(working_set: WorkingSet, role: str) -> bytes | None:
 
 
 def get_bank_role_holder(working_set: WorkingSet, bank: int, role: str) -> bytes | None:
-    """Return the id of the account that holds one of a bank's roles, or None if there is none."""
     record = decode_record(ROLE, working_set.record(bank_role_key(bank, role)))
     return None if record is None or record.holder == NO_ACCOUNT else record.holder
 
 
 def is_bank_attester(working_set: WorkingSet, sender_id: bytes, sender: Account) -> bool:
-    """Return whether an account is the attester of its own bank."""
     return sender_id == get_bank_role_holder(working_set, sender.participant, ATTESTER)
 
 
@@ -91,12 +89,10 @@ def is_bank_own_account(working_set: WorkingSet, holder_id: bytes) -> bool:
 
 
 def is_governor(working_set: WorkingSet, account: bytes) -> bool:
-    """Return whether `account` holds the governor role."""
     return account == get_role_holder(working_set, GOVERNOR)
 
 
 def get_governor_bank(working_set: WorkingSet) -> int:
-    """Return the bank of the account that holds the governor role."""
     governor_id = require_present(
         get_role_holder(working_set, GOVERNOR), "the ledger has no governor"
     )

@@ -132,7 +132,6 @@ def record_single_signer_debit(working_set: WorkingSet, transaction: Transaction
 
 
 def has_signing_limits(working_set: WorkingSet, account_id: bytes) -> bool:
-    """Return whether an account has set any signing limit."""
     return working_set.record(signing_limits_key(account_id)) is not None
 
 

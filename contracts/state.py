@@ -577,7 +577,6 @@ class WorkingSet:
         return [(before[key], account) for key, account in self.changed_accounts.items()]
 
     def add_account(self, account_id: AccountId, account: Account) -> None:
-        """Add a new account with the id `account_id`."""
         if self.accounts[account_id] is not None:
             fail_invariant("the ledger assigned the same account id twice", account=account_id)
         self.accounts[account_id] = self.changed_accounts[account_id] = account

@@ -37,8 +37,6 @@ ROTATIONS: Final = b"rotations/"
 
 
 class NumberRecord(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """A record that holds one number."""
-
     format: Literal[1]
     number: U64
 

@@ -125,5 +125,4 @@ class PeerBudget:
         return True
 
     def is_banned(self, now_ms: int) -> bool:
-        """Return whether the peer is currently banned."""
         return now_ms < self._banned_until_ms

@@ -121,7 +121,6 @@ class TokenUri:
 
     @property
     def pin_file(self) -> Path | None:
-        """The file that contains the PIN, if there is one."""
         if not self.pin_source or self.pin_source.startswith("env:"):
             return None
         return self.folder / re.sub(r"(?i)^file:(//localhost(?=/))?", "", self.pin_source)

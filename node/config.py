@@ -405,7 +405,6 @@ def diff_configs(old_config: NodeConfig, new_config: NodeConfig) -> tuple[list[s
 
 
 def _describe_peer_changes(old_config: NodeConfig, new_config: NodeConfig) -> list[str]:
-    """Return a message for each added peer, removed peer and changed peer setting."""
     old_peers = {peer.id: peer for peer in old_config.peers}
     new_peers = {peer.id: peer for peer in new_config.peers}
     changes = [

@@ -47,7 +47,6 @@ class KeyFiles:
 
     @classmethod
     def from_config(cls, config: NodeConfig) -> Self:
-        """Use the storage keys of a node's configuration."""
         return cls(partial(open_keys, config.storage.sources, config.source.parent))
 
     def read_password(self, path: Path) -> bytes | None:
@@ -280,7 +279,6 @@ def adopt_storage_key(config: NodeConfig, files: KeyFiles) -> None:
 
 
 def _find_encrypted_files(config: NodeConfig) -> dict[Path, str]:
-    """Return the id of the storage key of each encrypted key file."""
     return {
         path: key_id
         for path in list_key_files(config)

@@ -242,6 +242,5 @@ def render_alertmanager_config(webhook: str = "", speedup: int = 1) -> str:
 
 
 def _format_duration(seconds: int, speedup: int) -> str:
-    """Format a duration for Prometheus, in seconds or, if necessary, milliseconds."""
     duration_ms = seconds * 1_000 // speedup
     return f"{duration_ms}ms" if duration_ms % 1_000 else f"{duration_ms // 1_000}s"

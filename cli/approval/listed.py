@@ -118,7 +118,6 @@ def _summarize(approval: ListedApproval, wallet: Wallet) -> tuple[str, str, str]
 
 
 async def _fetch(wallet: Wallet, id_text: str) -> ListedApproval | ApprovalBatch:
-    """Return the approval or the batch that has this id."""
     try:
         return await wallet.fetch_approval(id_text)
     except NotFound:

@@ -50,8 +50,6 @@ SETTINGS_QUIET_S: Final = 2.0
 
 @dataclass(slots=True)
 class _Supervised:
-    """A service and its state."""
-
     service: BankService
     process: ServiceProcess | None = None
     problems: list[str] | None = None

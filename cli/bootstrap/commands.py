@@ -63,7 +63,6 @@ Operators = Annotated[
 
 
 def _validate_network_name(name: str) -> str:
-    """Return `name` if it is a valid network name, otherwise raise `typer.BadParameter`."""
     if not (1 <= len(name) <= NAME_LENGTH_MAX and is_valid_name(name)):
         raise typer.BadParameter(
             f"{name!r} must be 1 to {NAME_LENGTH_MAX} printable characters, with no leading or "

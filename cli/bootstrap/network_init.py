@@ -101,8 +101,6 @@ CREATED_PATHS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class NetworkPlan:
-    """The parameters of a network to create."""
-
     folder: Path
     members: int = 4
     banks: int = 4
@@ -170,8 +168,6 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class CreatedNetwork:
-    """A newly created network."""
-
     genesis: Genesis
     chain: int
     members: tuple[Member, ...]

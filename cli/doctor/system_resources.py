@@ -32,7 +32,6 @@ CORES_RECOMMENDED: Final = 2.0
 
 
 def diagnose_machine(root: Path = Path("/")) -> Iterator[Finding]:
-    """Yield the findings for this machine's kernel and resources."""
     yield _check_kernel()
     yield _check_processors(root)
     yield _check_memory(root)

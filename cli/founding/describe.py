@@ -205,7 +205,6 @@ def _is_inside_exchange_folder(folder: Path, exchange: Path) -> bool:
 def _create_party_and_descriptor(
     folder: "PartyFolder", options: "DescriptorOptions", network: "RunningNetwork | None", out: Path
 ) -> PartyDescriptor:
-    """Create the party's folder and keys, and write its descriptor to `out`."""
 
     from tallystick.cli.founding.party_config import configure_party
     from tallystick.cli.founding.party_folder import create_party

@@ -239,7 +239,6 @@ class _RowReader:
         return names_bank or any(map(str.isdigit, self.get_cell(row, "time")[:2]))
 
     def read_payments(self, rows: Sequence[Row], asset: str, day: date | None) -> list[DayPayment]:
-        """Return the payments of `day`, or of all days, in the order of the file."""
         separator = infer_decimal_separator(
             (row.number, _split_sign(self.get_cell(row, "amount"))[0]) for row in rows
         )

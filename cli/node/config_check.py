@@ -147,7 +147,6 @@ def _check_node_id(settings: NodeConfig) -> None:
 
 
 async def _find_issuer_errors(settings: NodeConfig) -> list[str]:
-    """Fetch each configured identity provider's keys, and return the errors."""
     try:
         entries = () if settings.issuers is None else load_issuers(settings.issuers)
     except (OSError, ValueError):

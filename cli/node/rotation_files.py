@@ -71,7 +71,6 @@ class RotationFiles:
         return open_vote_signer(self._config, self._files).public_key
 
     def read_staged_keys(self) -> tuple[bytes, tuple[CheckpointKey, ...]] | None:
-        """Return the staged public keys, opened as the node will open them, or None."""
         if (staged := open_staged_keys(self._config, self._files)) is None:
             return None
         vote, checkpoint = staged

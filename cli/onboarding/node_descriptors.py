@@ -142,7 +142,6 @@ def build_node_descriptor(descriptor: PartyDescriptor) -> Card:
 
 
 def encode_json_file(document: Card | Invitation) -> bytes:
-    """Return the content of a node descriptor file or an invitation file."""
     return msgspec.json.format(msgspec.json.encode(document)) + b"\n"
 
 

@@ -84,8 +84,6 @@ key = {key}
 
 @dataclass(frozen=True, slots=True)
 class NewNodeSettings:
-    """The operator's settings for a new node."""
-
     id: int
     name: str
     participant: int
@@ -207,7 +205,6 @@ def render_peer_table(peer: Card, certificate: str) -> str:
 
 
 def quote_toml(text: str) -> str:
-    """Return `text` as a quoted TOML string."""
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
 
 

@@ -42,6 +42,5 @@ def describe_banks_without_books(settings: NodeConfig) -> str:
 
 
 def warn_about_banks_without_books(settings: NodeConfig) -> None:
-    """Log the warning, if there is one."""
     if warning := describe_banks_without_books(settings):
         structlog.get_logger("tallystick.node").warning("pruning is enabled", why=warning)

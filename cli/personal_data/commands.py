@@ -264,7 +264,6 @@ def repair(
 
 
 def _list_linked_identifiers(books: Books, identifier: str) -> list[str]:
-    """Return all identifiers of the person who has `identifier`."""
     _, identifiers = books.keys.get_ids_and_identifiers(books.keys.get_or_create_person(identifier))
     return list(identifiers)
 

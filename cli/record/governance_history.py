@@ -126,7 +126,6 @@ def _format_rule(row: "LimitRowResponse", asset: str, terms: Terms) -> str:
 
 
 def _build_change_rows(change: "ChangeAnswer") -> list[tuple[object, ...]]:
-    """Return one table row for each item in a change."""
     key_noun = "key" if len(change.keys) == 1 else "keys"
     signed_by = f"{escape_controls(change.account.bank)} ({len(change.keys)} {key_noun})"
     receipt_args = f"{change.account.account} {change.id}"

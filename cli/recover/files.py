@@ -88,7 +88,6 @@ def check_output_is_not_an_input(out: Path, inputs: Sequence[Path]) -> None:
 
 
 def plan_to_json(plan: Plan) -> dict[str, object]:
-    """Return the facts of a plan for `--json`."""
     return {
         "generation": plan.generation,
         "epoch": plan.epoch,

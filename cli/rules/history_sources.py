@@ -50,7 +50,6 @@ class ReplayHistory(ABC):
         return {}
 
     def time_ms(self, height: int) -> int:
-        """Return the time of a block."""
         return next(self.blocks(height)).header.time_ms
 
     def find_height_at(self, time_ms: int) -> int:

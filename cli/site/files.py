@@ -25,7 +25,6 @@ def edit_settings(path: Path, edits: Values) -> None:
 
 
 def list_servers(network: NetworkFile) -> tuple[EndpointEntry, ...]:
-    """Return every node that a network file lists."""
     return tuple(entry for section in NODE_SECTIONS for entry in getattr(network, section))
 
 

@@ -176,7 +176,6 @@ def _build_scheduled_task(
 
 
 def build_books_service(settings: BooksConfig, config: Path, name: str) -> Service:
-    """Return the service definition of the books service."""
     config = config.resolve()
     return Service(
         unit=unit_name(name or config.parent.name),
@@ -338,7 +337,6 @@ def build_fraud_service(settings: "FraudConfig", config: Path, name: str) -> Ser
 
 
 def unit_name(name: str) -> str:
-    """Return the systemd unit name for the service `name`."""
     if not _NAME.fullmatch(name):
         raise OperationalError(
             f"{name!r} is not a valid service name; pass a --name made of letters, digits, "
@@ -348,7 +346,6 @@ def unit_name(name: str) -> str:
 
 
 def find_executable() -> str:
-    """Return the path of this installation's `tallystick` executable."""
     executable = Path(sys.executable).parent / "tallystick"
     if not executable.is_file():
         raise OperationalError(

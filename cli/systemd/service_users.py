@@ -70,7 +70,6 @@ def assign_users(
 
 
 def _find_bank(config: Path) -> Path | None:
-    """Return the bank's folder that contains a service's settings, if there is one."""
     folder = config.parent.parent
     return folder if os.path.lexists(folder / "bank.toml") else None
 

@@ -166,7 +166,6 @@ def _report_error(error: BaseException, json: bool) -> NoReturn:
 
 
 def convert_os_error(error: OSError) -> BadFile:
-    """Convert an `OSError` to a `BadFile` with a hint."""
     prefix = f"{error.filename}: " if error.filename else ""
     return BadFile(f"{prefix}{error.strerror or error}", hint=PATH_HINTS.get(error.errno or 0, ""))
 

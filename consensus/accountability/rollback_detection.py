@@ -106,7 +106,6 @@ class RollbackCheck:
     """
 
     required_replies: int
-    """Number of replies required."""
     guard: DoubleSignGuard
     """The guard that replies are compared with: its state at startup until enough peers have
     replied, and the live guard afterwards.

@@ -101,8 +101,6 @@ class BlockRequest(Struct, array_like=True, frozen=True, forbid_unknown_fields=T
 
 
 class BlockResponse(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=8):
-    """The response to `BlockRequest`."""
-
     block: Data
 
 

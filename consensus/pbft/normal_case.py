@@ -257,13 +257,11 @@ def _find_next_block(state: PbftState) -> Block | None:
 
 
 def _get_proposed_block(state: PbftState, height: Height) -> Block | None:
-    """Return the block that the leader proposed at `height`, or None."""
     link = state.proposals.get(height)
     return None if link is None else state.blocks.get(link)
 
 
 def _get_proposed_child(state: PbftState, height: Height, link: Link) -> Block | None:
-    """Return the proposed child of the given block, or None."""
     child = _get_proposed_block(state, Height(height + 1))
     if child is None or child.parent_link != link or state.is_last_in_epoch(link):
         return None  # children of the epoch's last block belong to the next engine
@@ -369,7 +367,6 @@ def tally_votes(state: PbftState, now_ms: int) -> None:
 
 
 def _build_highest_commit_certificate(state: PbftState) -> Certificate | None:
-    """Return a certificate for the highest non-final block with a quorum of COMMIT votes."""
     quorum = state.quorum
     final_height = state.final_height
     # Consider only positions with a quorum of votes, because a malicious validator can vote at

@@ -107,7 +107,6 @@ def on_read_index_reply(
 
 
 def _complete_if_quorum(state: PbftState, round_: int) -> None:
-    """Complete a read index round, and all earlier rounds, once a quorum has replied."""
     heights = state.reads[round_]
     if len(heights) >= state.quorum:
         state.effects.append(ReadIndexResult(round_, max(heights.values())))

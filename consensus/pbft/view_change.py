@@ -94,7 +94,6 @@ def transfer_leadership(state: PbftState, to: NodeId | None, now_ms: int) -> Non
 
 
 def sign_view_change(state: PbftState, view: View, certificate: Certificate | None) -> ViewChange:
-    """Return our signed VIEW-CHANGE message for `view`."""
     message = _build_view_change_message(state, view, certificate)
     return ViewChange(
         state.setup.epoch, view, state.setup.node_id, certificate, state.sign(message)

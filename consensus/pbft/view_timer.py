@@ -83,7 +83,6 @@ class ViewTimer:
 
     @property
     def resend_interval_ms(self) -> int:
-        """The retransmission interval."""
         return max(RESEND_MS_MIN, self.timing.view_timeout_ms // 2)
 
     def on_block_final(self, now_ms: int, has_work: bool) -> None:

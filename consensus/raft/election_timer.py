@@ -63,7 +63,6 @@ class ElectionTimer:
 
     @property
     def heartbeat_ms(self) -> int:
-        """The heartbeat interval."""
         return max(1, self.timing.view_timeout_ms // 8)
 
     @property

@@ -206,7 +206,6 @@ def _get_entry(state: RaftState, height: int) -> Entry | None:
 
 
 def _has_parent_hash(state: RaftState, parent_link: Link, height: int) -> bool:
-    """Return True if the block just below `height` has the hash `parent_link`."""
     previous = _get_entry(state, height - 1)
     if previous is not None:
         return previous.block.link == parent_link
@@ -286,7 +285,6 @@ def validate_next_entry(state: RaftState) -> None:
 
 
 def _find_next_unexecuted(state: RaftState) -> Entry | None:
-    """Return the next entry to execute, or None."""
     for height in range(state.final_height + 1, state.log.last_height + 1):
         entry = state.log.get_entry(height)
         if entry is not None and entry.block.link not in state.executed_blocks:

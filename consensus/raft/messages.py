@@ -68,8 +68,6 @@ class RequestVote(Struct, array_like=True, frozen=True, forbid_unknown_fields=Tr
 
 
 class RequestVoteReply(Struct, array_like=True, frozen=True, forbid_unknown_fields=True, tag=2):
-    """The reply to `RequestVote`."""
-
     epoch: EpochField
     term: TermField
     """The election's term if the vote is granted, and otherwise the voter's current term."""
@@ -204,7 +202,6 @@ Message: TypeAlias = (
 
 
 def get_message_epoch(message: Message) -> Epoch:
-    """Return the epoch of a message."""
     return message.certificate.epoch if isinstance(message, Decided) else message.epoch
 
 

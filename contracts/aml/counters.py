@@ -162,7 +162,6 @@ class RollingCounter(Struct, array_like=True, gc=False):
         return sum([amount_minor for _, amount_minor in self.hourly_totals(time_ms)])
 
     def _decode_current_rings(self) -> _Rings:
-        """Return a copy of the rings that includes the current slot's payments."""
         rings = _decode(self.rings)
         if self.payments:
             time_ms = self.slot * SLOT_MS

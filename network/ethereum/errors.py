@@ -31,5 +31,4 @@ class RpcError(Exception):
 
 
 def invalid_params_error(message: str) -> RpcError:
-    """Return an "invalid params" error with the given message."""
     return RpcError(BAD_PARAMS, message)

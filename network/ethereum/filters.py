@@ -35,8 +35,6 @@ ID_BYTES_MAX: Final = 4_096
 
 
 class FilterQuery(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The query of a filter or subscription."""
-
     kind: Kind
     filter: dict[str, Any] = {}
     """The log filter, in the format of `eth_getLogs`."""

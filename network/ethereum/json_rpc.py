@@ -61,7 +61,6 @@ def get_positional_params(request: Request) -> Sequence[Any]:
 
 
 def build_response(request_id: object, result: object) -> dict[str, Any]:
-    """Build the JSON-RPC response for a result or an `RpcError`."""
     if isinstance(result, RpcError):
         return {"jsonrpc": "2.0", "id": request_id, "error": result.to_json()}
     return {"jsonrpc": "2.0", "id": request_id, "result": result}

@@ -233,7 +233,6 @@ class MethodDispatcher:
 
 
 def unsupported_method_error(method: str) -> RpcError:
-    """Return the error for an unsupported JSON-RPC method."""
     if method in _SENDING_METHODS:
         return RpcError(REFUSED, NO_SENDING_MESSAGE)
     return RpcError(NO_METHOD, f"The method {method[:64]} is not supported.")
@@ -246,7 +245,6 @@ def _get_account_opening(reader: LedgerReader, params: Params) -> object:
 
 
 def _get_proofs(reader: LedgerReader, params: Params) -> str:
-    """Return encoded `PaymentProofs` for [[[height, index], …], [height, …]]."""
     try:
         positions = msgspec.convert(_get_param(params, 0), list[tuple[int, int]])
         heights = msgspec.convert(_get_param(params, 1) or [], list[int])

@@ -304,5 +304,4 @@ def find_header_mismatches(
 
 
 def _strip_head_office_branch(bic: str) -> str:
-    """Strip the branch code from a BIC if it denotes the head office."""
     return bic[:8] if bic[8:] == 3 * "X" else bic

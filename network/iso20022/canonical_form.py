@@ -97,7 +97,6 @@ class CanonicalWriter:
 
 
 def _attribute_sort_key(attribute: tuple[str, str]) -> tuple[str, str]:
-    """Return the sort key of an attribute: its namespace, then its name."""
     uri, _, local = attribute[0].rpartition(" ")
     return uri, local
 

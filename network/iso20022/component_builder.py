@@ -59,7 +59,6 @@ def find_payment_agent(payment: Element, message: Element, tag: str) -> values.A
 
 
 def build_party(element: Element | None) -> values.Party | None:
-    """Build a `Party` from a party element, or return None if it is absent."""
     if element is None:
         return None
     id_elements = [element.find(f"Id/{kind}") for kind in ("OrgId", "PrvtId")]

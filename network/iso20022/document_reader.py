@@ -346,7 +346,6 @@ def _get_schema_position(element: Element, group: Group) -> int:
 
 
 def _describe_allowed_children(element: Element) -> str:
-    """Describe the children that an element allows, for an error message."""
     tags = list(element.content.parts) if isinstance(element.content, Group) else []
     if len(tags) > 8:
         return f"see the schema for the elements that {element.tag} allows"

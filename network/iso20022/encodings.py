@@ -112,9 +112,6 @@ class Decoder:
 
 
 def is_compatible_encoding(name: str, declared: str | None) -> bool:
-    """Return whether a document's declared encoding is compatible with the file's encoding
-    `name`.
-    """
     if name.startswith("utf-16"):
         return True  # the byte order mark applies to the whole file
     try:

@@ -26,7 +26,6 @@ class Details:
     purpose: str | None = None
     remittance: Remittance | None = None
     return_reason: Reason | None = None
-    """The return reason, if the payment is a return."""
     family: str = "DMCT"
     """The sub-family of the bank transaction code: DMCT (customer transfer), FICT (bank transfer),
     RRTN (return), BOOK (within one bank) or OTHR.

@@ -323,7 +323,6 @@ def _build_message(
 
 
 def _get_header(reader: DocumentReader | None) -> Header | None:
-    """Return the header that a reader has read, if it is valid."""
     return None if reader is None or reader.errors else cast("Header", reader.root.value)
 
 

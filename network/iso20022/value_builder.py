@@ -47,7 +47,6 @@ def find_reference(root: Element) -> str | None:
 
 
 def _build_header(element: Element) -> values.Header:
-    """Build a `Header` from an AppHdr element."""
 
     def build_endpoint(tag: str) -> values.Agent | None:
         organization = build_party(element.find(f"{tag}/OrgId"))
@@ -205,7 +204,6 @@ def _build_order(order: Element, _: Element) -> values.Order:
 
 
 def _get_child_values(element: Element, tag: str, value_type: type[_T]) -> tuple[_T, ...]:
-    """Return the values that were built for the children with this tag."""
     child_values = tuple(child.value for child in element.find_all(tag))
     invariant(
         all(isinstance(value, value_type) for value in child_values),

@@ -78,7 +78,6 @@ class Element:
             self.total = (self.total or 0) + (child.total or 0) if totals_known else None
 
     def find_all(self, tag: str) -> Iterator["Element"]:
-        """Iterate over the children with this tag."""
         return (child for child in self.children if child.tag == tag)
 
     def find_text(self, *paths: str) -> str | None:

@@ -106,7 +106,6 @@ NO_CALENDAR: Final = CalendarRecord(1, 0, (), 0, NO_ACCOUNT, ZERO)
 
 
 def calendar_key(asset: str) -> bytes:
-    """Return the state key of an asset's calendar."""
     return CALENDAR + asset.encode("ascii")
 
 

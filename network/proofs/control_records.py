@@ -196,7 +196,6 @@ def controls_key(account: bytes, seed: bytes) -> bytes:
 
 
 def customer_key(bank: int, customer: bytes) -> bytes:
-    """Return the state key of a customer's controls."""
     return CUSTOMER + bank.to_bytes(4, "big") + customer
 
 

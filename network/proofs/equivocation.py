@@ -111,7 +111,6 @@ def build_view_change_statement(
 
 
 def build_new_view_statement(digest: bytes, signature: bytes) -> SignedMessage:
-    """Build the evidence statement for a new-view message."""
     return SignedMessage(digest, _ZERO_HASH, 0, 0, 0, signature)
 
 

@@ -38,7 +38,6 @@ def format_value(value: object) -> str:
 
 
 def _repr_field_names(value: object) -> tuple[str, ...]:
-    """Return the names of the struct or dataclass fields that belong in its `repr`."""
     names: tuple[str, ...] = getattr(value, "__struct_fields__", ())
     if names:
         return names

@@ -235,7 +235,6 @@ class Log(MerkleProver):
         self.begin = begin
 
     def leaf(self, index: int) -> bytes:
-        """Return the leaf hash at `index`."""
         invariant(
             self.begin <= index < self.size, "leaf index out of range", index=index, size=self.size
         )

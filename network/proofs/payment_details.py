@@ -260,7 +260,6 @@ def compare_payment_fields(
 
 
 def _format_actual_field(payment: Payment, name: str) -> str:
-    """Return one field of a payment as text."""
     if name == "reference":
         return payment.id.hex()
     value = getattr(payment, name)
@@ -375,7 +374,6 @@ def id_from_uetr(uetr: str) -> PaymentId:
 
 
 def uetr_from_id(id_: bytes) -> str | None:
-    """Return the UETR that a payment id encodes, or None if it encodes none."""
     if len(id_) != 32 or id_[:16] != _UETR_PAD:
         return None
     digits = id_[16:].hex()

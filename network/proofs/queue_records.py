@@ -122,7 +122,6 @@ def netting_codec(value: bytes) -> Codec[NettingRecord] | Codec[NettingRecord2]:
 
 
 def queue_key(bank: int, asset: str) -> bytes:
-    """Return the state key of a bank's queue in an asset."""
     return QUEUE + bank.to_bytes(4, "big") + asset.encode("ascii")
 
 

@@ -32,8 +32,6 @@ _SIZE_PATTERN: Final = re.compile(r"0|[1-9][0-9]{0,18}")
 
 @dataclass(frozen=True, slots=True)
 class SignatureLine:
-    """One signature line of a signed note."""
-
     name: str
     """The key's name, which contains no spaces or plus signs."""
     key_id: bytes

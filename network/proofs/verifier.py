@@ -192,7 +192,6 @@ class Verifier:
         return self._digester.digest(transaction)
 
     def receipt(self, receipt: Receipt) -> Verdict:
-        """Verify a receipt and return the result."""
         checks = run_checks([("form", lambda: check_well_formed(RECEIPT, receipt))])
         if checks[-1].ok:
             checks += self._check_block_proof(receipt.block)
@@ -316,7 +315,6 @@ class Verifier:
     def _build_result(
         self, checks: tuple[Check, ...], block: BlockProof, status: int = 0, reason: int = 0
     ) -> Verdict:
-        """Build the result of a verification. `status` is 0 unless the proof is a receipt."""
         if not checks[-1].ok:
             return Verdict(ok=False, exit_code=EXIT_NOT_VERIFIED, checks=checks)
         reject_reason = reason_from_number(reason)

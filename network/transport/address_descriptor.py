@@ -69,7 +69,6 @@ DESCRIPTORS: Final[Codec[tuple[AddressDescriptor, ...]]] = Codec(
 def sign_descriptor(
     descriptor: AddressDescriptor, identity: Identity, genesis_hash: bytes
 ) -> AddressDescriptor:
-    """Return the descriptor with the node's certificate and signature."""
     key = load_signing_key(identity)
     certificate = x509.load_pem_x509_certificate(identity.certificate.read_bytes())
     descriptor = structs.replace(descriptor, certificate=certificate.public_bytes(Encoding.DER))

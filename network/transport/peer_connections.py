@@ -260,7 +260,6 @@ class PeerConnections:
             self._dialers[node] = start_background_task(self._dial_forever(node), f"dial-{node}")
 
     async def _disconnect_disallowed_peers(self) -> None:
-        """Periodically disconnect peers that are no longer allowed to connect."""
         while True:
             await asyncio.sleep(ADMISSION_SECONDS)
             for node, connection in list(self._connections.items()):
@@ -459,7 +458,6 @@ class PeerConnections:
         return self._nodes_by_key_hash.get(key_hash) if key_hash is not None else None
 
     async def _serve_report(self, request: web.Request) -> web.StreamResponse:
-        """Send a report to a validator or joining node."""
         node = self._identify(request)
         if node is None or not self._is_validator(node):
             raise web.HTTPForbidden(text="only a validator may request a report")

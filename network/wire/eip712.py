@@ -190,7 +190,6 @@ _PAYMENT_TYPE_HASH: Final = keccak(encode_type("Payment", get_eip712_types(Payme
 
 
 def _to_snake_case(name: str) -> str:
-    """Convert an EIP-712 camelCase field name to snake_case."""
     return "".join(f"_{ascii_lower(char)}" if ascii_lower(char) != char else char for char in name)
 
 

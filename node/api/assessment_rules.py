@@ -193,7 +193,6 @@ class LedgerAssessmentRules:
         return self._reader().locate(attestation.account, attestation.id)
 
     def is_bank_attester(self, account: bytes) -> bool:
-        """Return whether an account has its bank's `attester` role."""
         record = self._reader().account(account)
         return record is not None and account == self._get_role_holder(
             bank_role_key(record.participant, ATTESTER)

@@ -429,7 +429,6 @@ def _build_pending_response(
 
 
 def _parse_deadline(request: web.Request) -> int | None:
-    """Parse the `valid_until_ms` query parameter, or return None if it is absent."""
     text = request.query.get("valid_until_ms")
     if text is None:
         return None

@@ -26,7 +26,6 @@ class OutcomeSummary:
 
 
 def summarize_outcome(outcome: Outcome) -> OutcomeSummary:
-    """Convert a ledger outcome to its API summary."""
     reason: RejectReason | None = BY_NUMBER.get(outcome.reason)
     return OutcomeSummary(
         "final" if outcome.final else "waiting",

@@ -45,7 +45,6 @@ def register_state_metrics(dependencies: ApiDependencies, app: web.Application) 
 
 
 def register_peer_metrics(register: MetricRegistrar, connections: PeerConnections) -> None:
-    """Register the metrics for the node's peer connections."""
     register(
         "peer_garbage",
         "Invalid messages received from a peer.",
@@ -73,7 +72,6 @@ def register_peer_metrics(register: MetricRegistrar, connections: PeerConnection
 
 
 def register_disk_metrics(register: MetricRegistrar, health: DiskHealth) -> None:
-    """Register the health metrics for the data disk."""
     register(
         "disk_write_seconds", "Current duration of a synced disk write.", health.write_latency_s
     )

@@ -28,7 +28,6 @@ _log = CachedLogger("tallystick.api")
 
 
 def log_single_submission(principal: str, result: TransactionResult) -> None:
-    """Log the result of a request with a single transaction."""
     _log.get().info(
         "submitted",
         principal=principal,
@@ -77,7 +76,6 @@ def log_refused_submission(principal: str, error: Refused) -> None:
 
 
 def _outcome_log_fields(receipt: Any) -> dict[str, object]:
-    """Return the log fields for a receipt's outcome, or no fields if there is no receipt."""
     if receipt is None:
         return {}
     outcome = receipt["outcome"]

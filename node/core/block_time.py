@@ -72,7 +72,6 @@ class WallClockTracker:
     """True if the operator has been alerted that the wall clock and block time differ."""
 
     def to_wall_ms(self, now_ms: int) -> int:
-        """Return the wall-clock time that corresponds to `now_ms`."""
         return now_ms + self.ahead_ms
 
     def on_block_final(self, time_ms: int, now_ms: int, *, voted: bool) -> None:

@@ -168,7 +168,6 @@ class DiskWriter:
             self._flush_to_thread()
 
     def _flush_to_thread(self) -> None:
-        """Pass the queued batches to the writer thread."""
         if self._flush_timer is not None:
             self._flush_timer.cancel()
             self._flush_timer = None

@@ -57,7 +57,6 @@ def open_key(source: str, folder: Path) -> KeyEncryptionKey:
 
 
 def open_keys(sources: Sequence[str], folder: Path) -> tuple[KeyEncryptionKey, ...]:
-    """Return the key of each source, in order."""
     return tuple(open_key(source, folder) for source in sources)
 
 

@@ -129,7 +129,6 @@ class ResidentTable:
             raise OperationalError(f"{description} is damaged: {error}") from error
 
     def owns_key(self, key: bytes) -> bool:
-        """Return whether the key `key` belongs to this table."""
         return len(key) == NAME_BYTES + 1 and key[:1] == self.table
 
     def get(self, name: bytes) -> bytes | None:

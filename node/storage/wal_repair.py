@@ -177,7 +177,6 @@ def _scan_headers(log: bytes) -> tuple[int, int, bool]:
 
 
 def _has_zeroed_sector(log: bytes, start: int) -> bool:
-    """Return whether any sector at or after `start` is all zeros."""
     offset = start
     while offset < len(log):
         end = offset - offset % SECTOR_BYTES + SECTOR_BYTES
@@ -199,7 +198,6 @@ def _is_intact_write(log: bytes, offset: int) -> bool:
 
 
 def _is_intact_record(log: bytes, offset: int) -> bool:
-    """Return whether a record with a valid checksum starts at offset `offset`."""
     if (
         offset % BLOCK_BYTES > BLOCK_BYTES - _RECORD_HEADER.size
         or offset + _RECORD_HEADER.size > len(log)

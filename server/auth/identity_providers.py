@@ -66,8 +66,6 @@ class LoginSettings:
 
 @dataclass(frozen=True, slots=True)
 class IdentityProviderConfig:
-    """The configuration of one identity provider."""
-
     name: str
     """Display name for logs, metrics and the login page."""
     url: str

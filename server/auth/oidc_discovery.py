@@ -97,7 +97,6 @@ class ProviderKeyCache:
             self._use_fixed_keys()
 
     def refresh_if_due(self) -> None:
-        """Start a background key refresh if one is due."""
         interval_s = KEY_REFRESH_S if self.unreachable_since_s is None else UNREACHABLE_RETRY_S
         if self._clock_s() - self._last_refresh_s >= interval_s:
             self._start_refresh()
@@ -282,7 +281,6 @@ class IdentityProviders:
         self.update_metrics()
 
     def update_metrics(self) -> None:
-        """Update the provider metrics."""
         for cache in self.by_url.values():
             since_s = cache.unreachable_since_s
             self._outage_gauge.labels(cache.name).set(

@@ -58,7 +58,6 @@ class Connection(web.RequestHandler):
         self.last_used_s = time.monotonic()
 
     def mark_busy(self) -> None:
-        """Mark the connection as busy with a request."""
         self.is_busy = True
 
     async def finish_response(
@@ -131,7 +130,6 @@ def _is_open(connection: Connection) -> bool:
 
 
 def set_common_headers(response: web.StreamResponse) -> None:
-    """Set the headers common to all responses."""
     headers = response.headers
     headers[hdrs.SERVER] = "tallystick"
     headers.setdefault(hdrs.CACHE_CONTROL, "no-store")

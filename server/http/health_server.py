@@ -72,7 +72,6 @@ class HealthServer(ABC):
         return f"http://{HostPort.parse(self._listen)}" if self._listen else ""
 
     def app(self) -> web.Application:
-        """Return the aiohttp application."""
         app = web.Application(client_max_size=self._request_bytes_max)
         app[SERVER] = self
         app[DRAINING] = asyncio.Event()

@@ -61,7 +61,6 @@ class ApiDescription:
 def build_openapi_document(
     routes: Sequence[Route], version: str, description: ApiDescription
 ) -> dict[str, Any]:
-    """Return the OpenAPI document for `routes`."""
     paths: dict[str, dict[str, Any]] = {}
     for route in routes:
         operations = paths.setdefault(route.path, {})
@@ -175,7 +174,6 @@ def _build_responses(route: Route) -> dict[str, Any]:
 
 
 def _build_success_schema(route: Route, media_type: str) -> dict[str, Any]:
-    """Return the schema of a route's successful response for the media type `media_type`."""
     if media_type == "application/json":
         if route.wire_format:
             text = f'Specified under "{route.wire_format}" in the wire formats reference.'

@@ -36,8 +36,6 @@ log = structlog.get_logger("expiry")
 
 
 class CredentialKind(StrEnum):
-    """The type of credential that expires."""
-
     CERTIFICATE = "certificate"
     """The certificate of this server or of another server."""
     CLIENT = "client certificate"

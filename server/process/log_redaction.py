@@ -106,7 +106,6 @@ def sanitize_fields(pairs: Mapping[Any, object], depth: int = DEPTH_MAX) -> dict
 
 
 def _sanitize_field(key: object, value: object, depth: int) -> tuple[str, object]:
-    """Return a field's display name and value."""
     name = key if type(key) is str else str(sanitize(key, 0))
     is_secret = is_secret_name(name) and not isinstance(value, int)
     return _redact_text(name), REDACTED if is_secret else sanitize(value, depth - 1)

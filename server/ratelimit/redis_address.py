@@ -32,8 +32,6 @@ _FILE_OPTIONS: Final = ("password_file", "ca_file", "cert_file", "key_file")
 
 @dataclass(frozen=True, slots=True)
 class RedisAddress:
-    """The address and credentials of a Redis server."""
-
     host: str
     port: int
     database: int

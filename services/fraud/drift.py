@@ -56,8 +56,6 @@ _SHARE_MIN: Final = 0.002
 
 
 class FeatureHistogram(Struct, frozen=True, array_like=True):
-    """Histogram of one feature."""
-
     edges: tuple[int, ...]
     """Inclusive upper bounds of the bins, in ascending order. One more bin covers all larger
     values.
@@ -112,7 +110,6 @@ class AnomalyRate:
         return len(self._recent)
 
     def record_score(self, score: int) -> None:
-        """Record the score of one payment."""
         self._recent.append(score >= ANOMALOUS_SCORE)
 
     @property

@@ -376,7 +376,6 @@ class PaymentHistory:
         return activity
 
     def _evict_histories(self) -> None:
-        """Evict histories that have expired or that exceed `HISTORIES_MAX`."""
         while True:
             key = next(iter(self._activities))
             is_expired = self.time_ms - self._activities[key].last_ms > HISTORY_EXPIRY_MS
@@ -575,7 +574,6 @@ def _compute_weekly_features(
 
 
 def _is_just_below_limit(payment: ObservedPayment) -> bool:
-    """Return whether the amount is at or slightly below the per-payment limit."""
     limit, amount = payment.limit_minor, payment.amount_minor
     return amount <= limit and amount * 100 >= limit * JUST_BELOW_PERCENT
 

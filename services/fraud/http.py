@@ -19,8 +19,6 @@ ROUTES: Final = RouteTable()
 
 
 class FraudHttpServer(HealthServer):
-    """The fraud service's HTTP server."""
-
     def __init__(
         self, status: FraudServiceStatus, score_handler: ScoreRequestHandler | None, listen: str
     ) -> None:

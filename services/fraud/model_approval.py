@@ -302,7 +302,6 @@ def _read_log_lines(path: Path, open_file: FileOpener = open_local_file) -> Sequ
 
 @contextmanager
 def _exclusive_lock(log_dir: Path) -> Iterator[None]:
-    """Hold an exclusive lock on the decision log."""
     log_dir.mkdir(parents=True, exist_ok=True)
     with (log_dir / ".lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)

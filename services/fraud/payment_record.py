@@ -114,8 +114,6 @@ class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
 
 
 class LabelledPayment(Struct, frozen=True, gc=False):
-    """A payment with its fraud label."""
-
     payment: ObservedPayment
     pattern: str
     """The fraud pattern, or empty if the payment is believed to be legitimate."""

@@ -41,8 +41,6 @@ _BATCH_SIZE: Final = 1_000
 
 
 class FraudReplayResult(Struct, frozen=True):
-    """The result of a replay."""
-
     payments: int
     """Number of scores compared."""
     models: int

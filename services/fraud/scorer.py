@@ -26,8 +26,6 @@ from tallystick.services.fraud.settings_log import SettingsLog
 
 
 class ScoredPayment(Struct, frozen=True, gc=False):
-    """A payment with its features, its score, and the model that scored it."""
-
     payment: ObservedPayment
     features: Features
     score: int

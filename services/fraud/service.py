@@ -305,7 +305,6 @@ async def _poll_approvals(
 
 
 def _apply_active_rules(stream: ScoringStream) -> None:
-    """Switch the stream to each bank's active monitoring rules."""
     stream.monitor.reload()
     stream.progress.rule_errors = len(stream.monitor.errors)
     if stream.monitor.active:

@@ -25,7 +25,6 @@ def format_pseudonym(person: PersonId) -> str:
 
 
 def pseudonymize_subject(vault: Vault, subject: str) -> str:
-    """Return the pseudonym of a token's subject."""
     return format_pseudonym(
         vault.get_or_create_person(USER + subject.replace("\0", "")[:SUBJECT_MAX])
     )

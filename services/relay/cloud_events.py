@@ -133,7 +133,6 @@ def encode_event(event: Event | PendingEvent, shared_headers: tuple[Header, ...]
 
 
 def build_json_schema() -> dict[str, Any]:
-    """Return the JSON Schema of the events' data."""
     entry_schema = msgspec.json.schema(Entry)
     descriptions = _read_field_docstrings(OutcomeFields) | _read_field_docstrings(Line)
     for name, field_schema in entry_schema["$defs"]["Entry"]["properties"].items():

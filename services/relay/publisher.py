@@ -81,7 +81,6 @@ class RelayStatus:
     interruptions: int = 0
 
     def record_latest_block(self, newest: AsOf) -> None:
-        """Record the latest block in the books database."""
         self.books_height, self.books_ms = newest.height, newest.time_ms
 
     def lacks_kafka(self) -> bool:

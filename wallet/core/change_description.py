@@ -269,7 +269,6 @@ def _describe_roles(
 
 
 def format_limit_row(row: LimitRow, asset: str, terms: Terms) -> str:
-    """Describe a limit row in words."""
     # Imported here, because loading the measure registry would slow down every command.
     from tallystick.contracts.aml.explanations import describe_row
 

@@ -178,7 +178,6 @@ def parse_entries(
 
 
 def _parse_entry(table: str, row: object, lines: Mapping[str, int]) -> Entry:
-    """Validate one table. `lines` maps its fields to line numbers, with "" for its header."""
     if not isinstance(row, Mapping):
         raise_line_error(
             lines.get("", 0),

@@ -37,8 +37,6 @@ _CELL_ERROR: Final = re.compile(r"#(?:n/a|nv|[a-z/0]+[!?])|#{3,}")
 
 @dataclass(slots=True)
 class HolidayFile:
-    """The contents of a holiday file."""
-
     dates: set[date] = field(default_factory=set)
     titles: list[str] = field(default_factory=list)
     """The rows above the first date, for the user to confirm that none is a holiday."""

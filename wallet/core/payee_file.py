@@ -48,8 +48,6 @@ _ENCODING_HINT: Final = "specify the file's encoding (--encoding), or save it as
 
 @dataclass(frozen=True, slots=True)
 class PayeeLine:
-    """One row of a payee file, with its line number."""
-
     line: int
     texts: Mapping[str, str]
     """The text of each of `FIELDS`, or an empty string if the row has none, and each valid
@@ -66,7 +64,6 @@ class PayeeFile:
     column_positions: Mapping[str, int] = field(default_factory=dict)
     """The 0-based column position of each field."""
     ignored_columns: tuple[str, ...] = ()
-    """Names of the ignored columns."""
     in_sheet: bool = False
     warnings: tuple[str, ...] = ()
     """Assumptions that the user should check."""

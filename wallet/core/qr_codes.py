@@ -24,7 +24,6 @@ def render_svg(text: str) -> str:
 
 
 def render_png(text: str) -> bytes:
-    """Render `text` as a QR code in PNG format."""
     buffer = io.BytesIO()
     _make_qr_code(text).save(buffer, kind="png", scale=PIXELS)
     return buffer.getvalue()

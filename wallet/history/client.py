@@ -65,7 +65,6 @@ class PaymentRequestCache:
         self._requests.put(request.commitment, request)
 
     def find(self, commitment: bytes) -> PaymentRequest | None:
-        """Return the cached payment request with this commitment, or None."""
         return self._requests.get(commitment)
 
     def label_entry(self, entry: Entry) -> Entry:

@@ -330,7 +330,6 @@ def entry_sort_key(entry: Entry) -> Cursor:
 
 
 def build_statement(response: StatementResponse, lines: Iterable[LineAnswer]) -> Statement:
-    """Build the statement from a response and its decoded lines."""
     totals = tuple(
         Totals(
             asset=asset_totals.asset,

@@ -95,7 +95,6 @@ class Batcher(Generic[ItemT, ResultT]):
     def _on_batch_done(
         self, key: Hashable, batch: Batch[ItemT, ResultT], task: asyncio.Task[None]
     ) -> None:
-        """Pass the failure or cancellation of a batch's task on to the calls that wait for it."""
         self._close_batch(key, batch)
         error = None if task.cancelled() else task.exception()
         for future in batch.waiting:

@@ -10,7 +10,6 @@ _BYTE_ORDER_MARKS: Final = (
     (b"\xff\xfe", "utf-16-le"),
     (b"\xfe\xff", "utf-16-be"),
 )
-"""Byte order marks and the encodings that they indicate."""
 
 
 def to_utf8(content: bytes) -> bytes:

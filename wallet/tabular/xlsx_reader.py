@@ -295,7 +295,6 @@ def _parse_column_number(reference: str) -> int:
 @dataclass(frozen=True, slots=True)
 class _Cell:
     text: str
-    """The cell's content as text."""
     kind: Kind | None = None
     """The cell's type, or None for text."""
     number: Number | None = None

@@ -88,7 +88,6 @@ class AddressVerifier:
             await asyncio.sleep(self._wallet.endpoints.patience.pause_s)
 
     async def account_exists(self, account: bytes) -> bool:
-        """Return whether an account with this id exists."""
         return await self._is_confirmed(account, account, "", _AddressResponses())
 
     async def _is_confirmed(

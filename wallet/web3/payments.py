@@ -183,7 +183,6 @@ class Payments:
 
 
 def nonce_to_payment_id(nonce: int) -> PaymentId:
-    """Convert an Ethereum nonce to a payment id."""
     if not 0 <= nonce < 2**64:
         raise RpcError(REFUSED, "The nonce must be less than 2**64.")
     return PaymentId(nonce.to_bytes(32))

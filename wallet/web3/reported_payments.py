@@ -106,14 +106,12 @@ def rebuild_from_receipt(reported: ReportedPayment, receipt: Receipt | None) -> 
 
 
 def parse_receipt(document: Any) -> ReportedPayment:
-    """Parse an Ethereum receipt."""
     legs = [_parse_leg(log) for log in document["logs"]]
     digest = parse_data(document["transactionHash"], "hash", 32)
     return ReportedPayment(digest, parse_data(document["from"], "from", 20), legs)
 
 
 def parse_transaction(document: Any) -> ReportedPayment:
-    """Parse an Ethereum transaction."""
     (payee,) = erc20.decode_call(parse_data(document["input"], "input")).addresses
     leg = ReportedLeg(parse_quantity(document.get("leg", 0), "leg"), payee)
     digest = parse_data(document["hash"], "hash", 32)

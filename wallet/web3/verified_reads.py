@@ -336,7 +336,6 @@ def _check_ledger_order(documents: list[Any], field: str) -> list[Any]:
 
 
 def _parse_filter_values(field_value: Any, size: int) -> Collection[bytes] | None:
-    """Return the values that one filter field accepts, or None for a wildcard."""
     values = field_value if isinstance(field_value, list | tuple) else [field_value]
     if not values or None in values:
         return None

@@ -24,7 +24,6 @@ def _observe_count(_inputs: Inputs, _row: LimitRow, _for_network: bool, attempt:
 
 
 def _build_total_measure(number: int, flow: Flow, unit: Unit) -> Measure:
-    """Define the measure for the amount or number of payments that are sent or received."""
     is_incoming = flow is Flow.RECEIVED
     is_count = unit is Unit.COUNT
     direction = "received" if is_incoming else "sent"

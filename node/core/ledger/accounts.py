@@ -24,8 +24,6 @@ it is still in the CPU cache: at 32,768, a payment cost 10% more.
 
 
 class AccountRow(Struct, array_like=True, frozen=True):
-    """The database row of an account."""
-
     height: int
     """Height of the block that last wrote the account."""
     seed: bytes

@@ -72,7 +72,6 @@ def has_matching_ids(data: BlockData) -> bool:
 
 
 def get_block_content(block: Block) -> BlockData:
-    """Return the decoded content of a block."""
     return block.content if isinstance(block, DecodedBlock) else BLOCK_DATA.decode(block.data)
 
 

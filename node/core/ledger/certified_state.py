@@ -82,7 +82,6 @@ class CertifiedState:
 
     @property
     def root(self) -> bytes:
-        """The state root."""
         return self.map.root
 
     def find_used_id(self, key: bytes) -> tuple[bytes, int, int] | None:

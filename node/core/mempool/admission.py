@@ -117,7 +117,6 @@ def _find_tx_signature_error(
 
 
 def _classify_bad_signature(witness: Witness) -> RejectReason:
-    """Return the reason why `verify_spend_signature` rejected a signature."""
     if not is_valid_spend_key(witness.key):
         return RejectReason.BAD_KEY
     return (

@@ -277,7 +277,6 @@ class ClientIntake:
             forwarding.add({body_id: pending.body.raw}, now_ms, needs_ack=True)
 
     def _is_pending_for_bank(self, body_id: BodyId, participant: ParticipantId | None) -> bool:
-        """Return whether the transaction is pending and belongs to the client's bank."""
         pending = self.batches.pool.get(body_id)
         return pending is not None and not is_foreign_account(
             self.batches.ledger, pending.body.transaction.account, participant

@@ -67,7 +67,6 @@ class Submissions:
         return body_id in self._waiters
 
     def update_status(self, token: int, index: int, answer: Answer) -> None:
-        """Update the status of one transaction in one submission."""
         submission = self._open.get(token)
         if submission is None:
             return
@@ -111,7 +110,6 @@ class Submissions:
                     self.update_status(token, submission_index, answer)
 
     def get_body_ids(self, token: int) -> tuple[BodyId, ...]:
-        """Return the body ids of an open submission's transactions."""
         submission = self._open.get(token)
         return submission.body_ids if submission is not None else ()
 

@@ -56,6 +56,5 @@ class PeerRateLimiter:
         return self._paid_until_ms.get(peer, 0) <= now_ms + BURST_MS
 
     def charge(self, peer: NodeId, size: int, now_ms: int) -> None:
-        """Charge a response of `size` bytes to the peer."""
         cost_ms = max(size, self.bytes_min) // BYTES_PER_MS
         self._paid_until_ms[peer] = max(now_ms, self._paid_until_ms.get(peer, 0)) + cost_ms

@@ -67,8 +67,6 @@ that lookup often.
 
 
 class PendingTransaction(Struct, gc=False):
-    """A pending transaction in the mempool."""
-
     body: CheckedBody
     bank: int
     entry: NodeId
@@ -137,7 +135,6 @@ class Mempool:
         return body_id in self._transactions
 
     def filter_pending(self, body_ids: Iterable[BodyId]) -> set[BodyId]:
-        """Return the subset of `body_ids` that are pending."""
         return self._transactions.keys() & body_ids
 
     def filter_known(self, body_ids: Collection[BodyId]) -> set[BodyId]:
@@ -184,7 +181,6 @@ class Mempool:
         return self._transactions.get(body_id)
 
     def get_body(self, body_id: BodyId) -> CheckedBody | None:
-        """Return the pending transaction with this body id, or None."""
         pending = self._transactions.get(body_id)
         return pending.body if pending is not None else None
 
@@ -315,7 +311,6 @@ class Mempool:
         ]
 
     def list_for_accounts(self, accounts: Container[bytes]) -> list[PendingTransaction]:
-        """Return the pending transactions of these accounts."""
         return [
             pending
             for pending in self._transactions.values()

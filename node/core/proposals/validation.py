@@ -113,7 +113,6 @@ class ProposalValidator:
 
     @property
     def has_deferred_proposals(self) -> bool:
-        """True if any proposal's validation is deferred."""
         return bool(self._deferred)
 
     @property

@@ -44,7 +44,6 @@ class QuorumReads:
 
     @property
     def has_waiting_readers(self) -> bool:
-        """True if any reader is waiting."""
         return bool(self._waiting)
 
     def remove_reader(self, token: int) -> None:
@@ -108,5 +107,4 @@ class QuorumReads:
 
     @property
     def _needs_read_index(self) -> bool:
-        """True if any read is still waiting for a quorum to confirm its read index."""
         return any(first_round > self._confirmed[0] for first_round in self._waiting.values())

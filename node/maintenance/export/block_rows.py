@@ -245,7 +245,6 @@ class _BlockRowBuilder:
                         )
 
     def build_payee_finding_rows(self) -> Iterator[Row]:
-        """Yield the findings that this block appended to the log of incoming payments."""
         batch = self._layer.changes.incoming
         for credit in INCOMING_BATCH.decode_trusted(batch).credits if batch else ():
             for result in credit.results:

@@ -134,7 +134,6 @@ VIEWS_FILE: Final = "views.sql"
 
 
 def utc_date(time_ms: int) -> date:
-    """Return the UTC date of a block time."""
     return EPOCH + timedelta(days=time_ms // DAY_MS)
 
 

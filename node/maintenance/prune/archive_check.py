@@ -43,8 +43,6 @@ CERTIFICATE_DISTANCE_MAX: Final = 2 * bounds.CATCH_UP_BLOCKS_MAX
 
 @dataclass(frozen=True, slots=True)
 class ArchiveReport:
-    """The result of checking an archive."""
-
     files: int
     first: int
     """The lowest block that can be restored, or 0 if none can."""

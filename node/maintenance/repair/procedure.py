@@ -82,8 +82,6 @@ class RepairTarget:
 
 @dataclass(frozen=True, slots=True)
 class RepairResult:
-    """The result of a repair."""
-
     findings: tuple[Finding, ...]
     height: int
     link: bytes
@@ -239,7 +237,6 @@ def _open_damaged_ledger(folder: Folder, node: RepairTarget) -> WritableStore | 
 
 
 def _open_archived_blocks(node: RepairTarget) -> ArchivedBlocks | None:
-    """Return the node's archived blocks, or None if it has no archive folder."""
     if node.archive is None or not node.archive.folder.is_dir():
         return None
     return ArchivedBlocks(node.archive)

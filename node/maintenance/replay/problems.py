@@ -19,8 +19,6 @@ class ProblemKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A problem at one block height."""
-
     kind: ProblemKind
     height: int
     what: str

@@ -53,8 +53,6 @@ class Status(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ReplayReport:
-    """The result of a replay."""
-
     segments: tuple[tuple[Segment, Status, ReplayPosition], ...]
     problems: tuple[Problem, ...]
     workers: int

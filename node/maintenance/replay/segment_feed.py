@@ -50,8 +50,6 @@ class SnapshotOutput:
 
 @dataclass(slots=True)
 class SegmentResult:
-    """The result of executing one segment."""
-
     position: ReplayPosition | None = None
     """None if the starting state was unusable."""
     wrong_states: dict[State, list[Problem]] = field(default_factory=dict)

@@ -73,7 +73,6 @@ def _convert_value(value: Any, field_type: Any) -> Any:
 
 
 def encode_compact_json(document: Struct | Mapping[str, Any]) -> str:
-    """Encode a document as compact JSON."""
     return msgspec.json.encode(document).decode()
 
 
@@ -142,7 +141,6 @@ def serialize_held_payment(case: view_models.Case) -> documents.Case:
 
 
 def _outcome_fields(entry: view_models.Line | view_models.IndexedPayment) -> dict[str, Any]:
-    """Return the arguments for `history_entries.OutcomeFields`."""
     return {
         "place": str(entry.place),
         "time_ms": entry.time_ms,

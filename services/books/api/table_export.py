@@ -34,7 +34,6 @@ Chunks: TypeAlias = AsyncIterator[str] | AsyncIterator[bytes]
 
 XLSX_CONTENT_TYPE: Final = "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet"
 CONTENT_TYPES: Final = {"csv": "text/csv", "xlsx": XLSX_CONTENT_TYPE}
-"""Content type of each table format."""
 _CHUNK_BYTES: Final = 64 * 1024
 
 

@@ -81,7 +81,6 @@ from tallystick.wallet.verification.split_signers import check_split_signer
 
 
 def iter_books_expiries(config: BooksConfig) -> Iterator[Expiry]:
-    """Yield the expiry of each credential in the books service's configuration."""
     yield from read_expiry(CredentialKind.CERTIFICATE, config.name, config.tls_certificate)
     yield from read_expiry(CredentialKind.TOKEN, config.name, config.token)
     yield from iter_client_certificate_expiries(config.principals)
@@ -226,7 +225,6 @@ class PaymentSubmitter:
         return () if record.value is None else APPOINTMENT.decode(record.value).deciders
 
     async def account_keys(self, account: bytes, token: str) -> AccountKeys:
-        """Return an account's current keys and threshold."""
         async with self._open_wallet(token) as wallet, asyncio.timeout(KEYS_TIMEOUT_S):
             balance = await wallet.balance(AccountId(account))
         return AccountKeys(tuple(sorted(balance.keys)), balance.threshold)

@@ -59,7 +59,6 @@ log = structlog.get_logger("books")
 
 
 def open_books(config: BooksConfig, source: Path) -> Database:
-    """Open the database specified in the configuration."""
     return open_database(database_url(config, source.parent.resolve()), config.replica)
 
 

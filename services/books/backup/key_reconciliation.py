@@ -93,8 +93,6 @@ class KeyStoreDifferences:
 
 @dataclass(frozen=True, slots=True)
 class RepairResult:
-    """The result of a repair."""
-
     records: int
     """Deleted records."""
     keys: int

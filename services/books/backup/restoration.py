@@ -63,8 +63,6 @@ class RestoreSource:
 
 @dataclass(frozen=True, slots=True)
 class RestoreResult:
-    """The result of a restore."""
-
     repaired: RepairResult
     previous_store: Path | None
     """Where the replaced SQLite file was kept."""

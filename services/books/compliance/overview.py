@@ -53,7 +53,6 @@ from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
 
 CASES_PAGE_SIZE: Final = 100
-"""Page size of each list of cases."""
 NEAR_LIMIT_MAX: Final = 10
 """Number of accounts shown in the list of accounts near their limit."""
 INCOMING_MAX: Final = 10

@@ -96,7 +96,6 @@ class IncomingTables(NamedTuple):
 
 
 def define_incoming_tables(metadata: MetaData) -> IncomingTables:
-    """Define the tables of findings on incoming payments."""
     findings = Table(
         "incoming_findings",
         metadata,
@@ -135,7 +134,6 @@ def define_incoming_tables(metadata: MetaData) -> IncomingTables:
 
 
 def define_pending_tables(metadata: MetaData, generation: int) -> PendingTables:
-    """Define the tables of pending payments for a generation."""
     bodies = Table(
         f"bodies_{generation}",
         metadata,

@@ -92,7 +92,6 @@ def parse_cursor(text: str) -> Cursor:
 
 
 def first_block_position(height: int) -> int:
-    """Return the lowest position in a block."""
     return height << INDEX_BITS
 
 

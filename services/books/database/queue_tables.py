@@ -33,7 +33,6 @@ class QueueTables(NamedTuple):
 
 
 def define_queue_tables(metadata: MetaData, generation: int) -> QueueTables:
-    """Define the tables of queues and calendars for a generation."""
     queued = Table(
         f"queued_{generation}",
         metadata,

@@ -365,7 +365,6 @@ class Supply:
     fresh_minor: int
     """The amount issued since the requested time."""
     cap_minor: int
-    """The supply cap."""
     redeemed_minor: int = 0
     """The amount redeemed since the requested time. `issued_minor` is net of all redemptions."""
 

@@ -161,7 +161,6 @@ AML_REJECTION_REASONS: Final = frozenset(
         RejectReason.MISSING_RULE,
     }
 )
-"""The rejection reasons that come from AML rules."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,7 +193,6 @@ class Viewer:
 
     @property
     def has_no_account_access(self) -> bool:
-        """Whether the viewer has access to no accounts."""
         return not (self.everything or self.accounts or self.participant is not None)
 
     def get_payment_relationship(

@@ -344,7 +344,6 @@ class _TimelineBuilder:
 
 
 def _load_pending_row(snapshot: ReadSnapshot, payment: IndexedPayment) -> Row[Any] | None:
-    """Return the row of `waits` that began or ended with this outcome, if there is one."""
     waits, position = snapshot.tables.waits.c, payment.place.position
     is_payers = waits.payer == lookup_account_number(snapshot, payment.payer.account)
     column = waits.ended if payment.hold_outcome is None else waits.position

@@ -163,7 +163,6 @@ def _switch_generation(connection: Connection, writer: BlockWriter, generation: 
 
 
 def activate_generation(connection: Connection, old_generation: int, new_generation: int) -> None:
-    """Replace generation `old_generation` with generation `new_generation`."""
     for generation, state in ((old_generation, "old"), (new_generation, "current")):
         connection.execute(
             update(GENERATIONS).where(GENERATIONS.c.number == generation).values(state=state)

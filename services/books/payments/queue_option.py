@@ -84,7 +84,6 @@ def build_queued_payment(
 
 
 def _next_opening_ms(calendar: CalendarRecord, now_ms: int) -> int:
-    """Return when interbank payments are next accepted, or 0 if they are accepted now."""
     day = calendar.day_at(now_ms)
     phase = calendar.phase_at(now_ms)
     if day is None or phase not in (Phase.CLOSED, Phase.AFTER_INTERBANK_CUTOFF):

@@ -154,7 +154,6 @@ def match_payees(
 
 
 def _select_candidates(matches: Sequence[DirectoryPayee]) -> tuple[DirectoryPayee, ...]:
-    """Return one payee per account, limited to `MATCHES_MAX`."""
     return tuple({payee.party.account: payee for payee in reversed(matches)}.values())[:MATCHES_MAX]
 
 

@@ -41,8 +41,6 @@ class AccountQuery:
 
 @dataclass(frozen=True, slots=True)
 class AccountWithBalances:
-    """An account and its balances."""
-
     known: IndexedAccount
     balances: tuple[Balance, ...]
 

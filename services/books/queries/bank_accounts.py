@@ -88,7 +88,6 @@ def list_blocked_funds_accounts(snapshot: ReadSnapshot, viewer: Viewer) -> list[
 
 
 def derive_root_account(genesis: Genesis, bank: int) -> bytes:
-    """Return the id of a bank's root account."""
     return account_id(_derive_chain(genesis), ParticipantId(bank), 0)
 
 

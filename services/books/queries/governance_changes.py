@@ -305,7 +305,6 @@ class _ChangeHistory:
         return Asset(code, exponents.get(code, asset_decimals(code)))
 
     def root_account(self, bank: int) -> Party:
-        """Return a bank's root account."""
         account = derive_root_account(self.snapshot.genesis, bank)
         return Party(account, bank, bank_name(self.snapshot, bank))
 

@@ -100,5 +100,4 @@ def describe_limit_row(row: LimitRow, asset: Asset) -> str:
 
 
 def format_limit_quantity(row: LimitRow, value: int, asset: Asset) -> str:
-    """Format a value in the unit of a row's measure."""
     return format_quantity(MEASURES[row.measure], value, make_amount_formatter(asset))

@@ -94,7 +94,6 @@ def _classify_node(node_state: NodeState | None, states: Sequence[NodeState]) ->
 
 
 def _load_validator_set(snapshot: ReadSnapshot) -> tuple[MemberEntry, ...]:
-    """Return the validator set at the snapshot's height."""
     for data in snapshot.connection.scalars(select(EPOCHS.c.step).order_by(EPOCHS.c.epoch.desc())):
         step = EPOCH_STEP.decode_trusted(data)
         if step.header.height <= snapshot.as_of.height:

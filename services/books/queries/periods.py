@@ -83,7 +83,6 @@ def resolve_period(snapshot: ReadSnapshot, begin_ms: int, end_ms: int) -> Period
 
 
 def local_date(time_ms: int, zone: ZoneInfo) -> date:
-    """Return the calendar date of a timestamp in the given time zone."""
     return datetime.fromtimestamp(time_ms // 1000, zone).date()
 
 

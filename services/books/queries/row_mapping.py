@@ -274,7 +274,6 @@ def _find_banks_causing_declines(
 def _get_reference(
     references: Mapping[payment_references.PaymentKey, str], payer: Party, row: AnyRow
 ) -> str | None:
-    """Return a row's reference. A seizure has none, because its id is not the payer's."""
     return None if row.kind == SEIZE else references.get((payer.account, row.id))
 
 

@@ -132,7 +132,6 @@ def has_proofs(
 def _read_receipt_page(
     snapshot: ReadSnapshot, viewer: Viewer, account: bytes, query: PaymentQuery
 ) -> tuple[list[Receipt], PaymentQuery | None]:
-    """Return the receipts for one page of history, and the query for the next page."""
     page = history(snapshot, viewer, account, query)
     builder = ReceiptBuilder(snapshot.connection)
     positions = dict.fromkeys(line.place for line in page.lines if _belongs_in_statement(line))

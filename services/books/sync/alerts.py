@@ -8,8 +8,6 @@ from tallystick.services.books.database.tables import ALARMS
 
 
 class BooksAlertKind(StrEnum):
-    """The kinds of alerts that the books service raises."""
-
     BALANCE = "balance"
     """An account's indexed balance differs from the certified state. The subject is the account in
     hex.

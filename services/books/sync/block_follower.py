@@ -369,7 +369,6 @@ class BlockFollower:
             raise
 
     async def _write_ranges(self, queue: asyncio.Queue[FetchedRange]) -> None:
-        """Write the queued block ranges in batches."""
         wait_s = 0.0
         while True:
             batch = await collect_batch(queue, wait_s)

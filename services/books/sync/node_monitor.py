@@ -32,8 +32,6 @@ log = structlog.get_logger("tallystick.books")
 
 
 class NodeStatusSource(Protocol):
-    """A source of status reports from all nodes."""
-
     @property
     def node_ids(self) -> Mapping[str, int | None]:
         """Each node's id by name, or None where network.json does not give one."""

@@ -99,7 +99,6 @@ class BalanceReconciler:
             await self._books.database.write(record_reconciled_height, max(matched_heights))
 
     def _choose_accounts(self, snapshot: ReadSnapshot) -> list[bytes]:
-        """Choose the accounts for the next round."""
         open_alerts = list_open_alerts_of_kind(snapshot.connection, BooksAlertKind.BALANCE)
         alerted_accounts = [bytes.fromhex(subject) for subject in open_alerts]
         candidates = [

@@ -155,7 +155,6 @@ class Zone:
     info: ZoneInfo
 
     def to_local_time(self, ms: int) -> datetime:
-        """Convert a block time to a local datetime."""
         return (datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=ms)).astimezone(self.info)
 
     def day(self, date_: date) -> Day:
@@ -167,7 +166,6 @@ class Zone:
         return Day(date_, _to_ms(first), _to_ms(after))
 
     def day_containing(self, ms: int) -> Day:
-        """Return the day that contains the time `ms`."""
         return self.day(self.to_local_time(ms).date())
 
     def parse_day(self, text: str) -> Day | None:

@@ -73,7 +73,6 @@ class Filters:
 def parse_payment_list_filters(
     query: Mapping[str, str], banks: Banks, zone: Zone, assets: Sequence[str]
 ) -> Filters:
-    """Parse the filters and the view of the list of payments."""
     filters = parse_list_filters(query, banks, zone, assets, MarkerFilter.REJECTIONS)
     name = query.get("view", "").strip() or ListView.PAYMENTS.value
     views = {view.value: view for view in ListView if view is not ListView.ALL}

@@ -120,7 +120,6 @@ class PageRequest:
         return self.request.query.get(name, "").strip()
 
     def position_parameter(self, name: str) -> LedgerPosition | None:
-        """Return the ledger position in the query parameter `name`, or None if it is absent."""
         text = self.query_parameter(name)
         return parse_position(text) if text else None
 

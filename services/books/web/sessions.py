@@ -156,7 +156,6 @@ class Sessions:
         return hmac.digest(self._csrf_key, browser.encode(), "sha256").hex()
 
     def is_csrf_token_valid(self, browser: str, token: str) -> bool:
-        """Return whether a submitted CSRF token is valid for this browser."""
         return browser != "" and hmac.compare_digest(
             self.csrf_token(browser).encode(), token.encode()
         )

@@ -27,8 +27,6 @@ Resolve = Callable[[str, int], Awaitable[Sequence[str]]]
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The host and port of a webhook's URL."""
-
     host: str
     port: int
 

@@ -49,8 +49,6 @@ class Event:
 
 
 class EventSource(Protocol):
-    """A source of webhook events."""
-
     async def read_events_after(self, webhook: Webhook, most: int) -> tuple[Sequence[Event], int]:
         """Return up to `most` new events for a webhook, and the position up to which the list is
         complete.

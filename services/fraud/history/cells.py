@@ -114,7 +114,6 @@ def parse_fraud_pattern(text: str) -> str:
 
 @lru_cache(maxsize=256)
 def parse_customer_kind(text: str) -> CustomerKind:
-    """Return the kind of customer that a cell names."""
     if is_null(text):
         return CustomerKind.UNKNOWN
     return _look_up_spelling(

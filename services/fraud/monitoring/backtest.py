@@ -35,7 +35,6 @@ class Tally:
     legitimate: int = 0
 
     def add(self, payment: LabelledPayment) -> None:
-        """Count one payment."""
         self.payments += 1
         self.fraud += payment.is_fraud
         self.legitimate += payment.is_labelled and not payment.is_fraud

@@ -40,8 +40,6 @@ class Unit(Enum):
 
 
 class Asset(NamedTuple):
-    """An asset's code and number of decimal places."""
-
     code: str
     decimals: int
 

@@ -264,7 +264,6 @@ class _RuleReader:
         return values[0] if values else allowed[0]
 
     def _parse_conditions(self, direction: Direction, asset: Asset) -> tuple[Condition, ...]:
-        """Return the conditions in `when`, and record an error for each invalid one."""
         if "when" not in self._row:
             self.record_error(
                 "", 'the rule needs conditions, such as when = ["amount >= 2,500.00"]'

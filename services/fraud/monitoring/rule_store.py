@@ -79,7 +79,6 @@ class RuleStore:
         return self._log.read_state()
 
     def path(self, version: str) -> Path:
-        """Return the file of a version."""
         return self.folder / f"{version}.toml"
 
     def load(self, version: str) -> RuleSet:

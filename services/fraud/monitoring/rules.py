@@ -30,8 +30,6 @@ _AMOUNT_VARIABLES: Final = frozenset({"amount", "amount_of_threshold", "amount_o
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A comparison of one variable with a threshold."""
-
     variable: str
     operator: str
     """A key of `COMPARISONS`, or `IS_UNKNOWN`."""
@@ -57,7 +55,6 @@ class Scope:
     """Accounts whose payments the rule skips, whether they are the payer or the payee."""
 
     def includes(self, observation: Observation) -> bool:
-        """Return whether the payment is in this scope."""
         payment = observation.payment
         if observation.is_outgoing:
             customer_kind = payment.payer_kind
@@ -79,8 +76,6 @@ class Scope:
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """One monitoring rule."""
-
     name: str
     scope: Scope
     conditions: tuple[Condition, ...]
@@ -128,7 +123,6 @@ class RuleSet:
     """The hash of the proposed file, or empty for a draft."""
 
     def find_hits(self, observation: Observation) -> Iterator["Hit"]:
-        """Yield a hit for each rule that matches."""
         for rule in self.rules:
             if rule.applies_to(observation) and (values := rule.evaluate(observation)) is not None:
                 customer = observation.customer_keys[0]

@@ -105,7 +105,6 @@ class Workspace:
         return RuleStore(self.config.rules, matches[0], self._decimals)
 
     def load_active_rules(self, bank: int) -> RuleSet | None:
-        """Return a bank's active rules, if it has any."""
         if all(entry.bank != bank for entry in self.config.monitoring):
             return None
         store = self.open_store(bank)

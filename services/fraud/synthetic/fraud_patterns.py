@@ -134,7 +134,6 @@ TRAINING_PATTERNS: Final[dict[str, Pattern]] = {
     "parts below the limit": generate_structuring,
     "victims who believe a caller": generate_phone_scam,
 }
-"""The patterns used for training."""
 
 HELD_OUT_PATTERNS: Final[dict[str, Pattern]] = {
     "sleeper": generate_dormant_account_case,
@@ -161,7 +160,6 @@ def _random_resident(rng: Random, population: Population, exclude: bytes = b"") 
 
 
 def _split_within_limit(amount_minor: int) -> Iterator[int]:
-    """Split an amount into payments that are within the limit."""
     while amount_minor > 0:
         part = min(amount_minor, PERSON_LIMIT_MINOR)
         yield part

@@ -183,7 +183,6 @@ def _deduct_fee(rng: Random, amount: int) -> int:
 
 
 def _split_unevenly(rng: Random, amount: int, count: int) -> list[int]:
-    """Split the amount into `count` uneven parts."""
     weights = [rng.randint(40, 100) for _ in range(count)]
     parts = [_round_randomly(rng, amount * weight // sum(weights)) for weight in weights[1:]]
     return [*parts, amount - sum(parts)]

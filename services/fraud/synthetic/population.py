@@ -18,8 +18,6 @@ THRESHOLD_MINOR: Final = 10_000_00
 
 @dataclass(frozen=True, slots=True)
 class PaymentAttempt:
-    """A synthetic payment attempt."""
-
     time_ms: int
     payer: bytes
     payee: bytes

@@ -30,7 +30,6 @@ def random_delay_ms(rng: Random, min_ms: int, max_ms: int) -> int:
 
 
 def random_resident(rng: Random, population: Population) -> bytes:
-    """Return the account of a random resident."""
     return rng.choice(population.people).account
 
 

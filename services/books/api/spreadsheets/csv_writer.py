@@ -66,7 +66,6 @@ def choose_csv_style(languages: str, decimal: str = "") -> CsvStyle:
 
 
 def format_csv(rows: Sequence[Row], zone: ZoneInfo, style: CsvStyle = PLAIN) -> str:
-    """Format rows as CSV text."""
     buffer = io.StringIO()
     writer = csv.writer(buffer, delimiter=style.separator, lineterminator="\r\n")
     writer.writerows([_format_cell(cell, zone, style) for cell in row] for row in rows)

@@ -55,7 +55,6 @@ class Workbook:
         self._begin_sheet()
 
     def add_rows(self, rows: Sequence[Row]) -> None:
-        """Append rows to the workbook."""
         for row in rows:
             if self._row_index == ROWS_MAX:
                 self._end_sheet()

@@ -59,8 +59,6 @@ class AlertDetails(msgspec.Struct, frozen=True, omit_defaults=True):
 
 @dataclass(frozen=True, slots=True)
 class NewAlert:
-    """An alert to be stored."""
-
     source: AlertSource
     bank: int
     """The bank that owns the alert."""

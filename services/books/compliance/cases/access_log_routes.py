@@ -37,7 +37,6 @@ def has_compliance_scope(request: web.Request) -> bool:
 
 
 def parse_period(request: web.Request, query: Mapping[str, str]) -> Period:
-    """Parse the parameters `since` and `until`."""
     zone = request.app[BOOKS].zone
     since, until = (
         parse_time_parameter(query[name], name, zone) if name in query else None

@@ -51,7 +51,6 @@ class BlockedAmount:
 
     @property
     def account(self) -> bytes:
-        """The account on which the amount is blocked."""
         return self.restriction.accounts[0]
 
     @property
@@ -61,7 +60,6 @@ class BlockedAmount:
 
     @property
     def asset(self) -> Asset:
-        """The blocked asset."""
         return require_present(self.restriction.asset, "a blocked amount has no asset")
 
 

@@ -115,7 +115,6 @@ def export_case(snapshot: ReadSnapshot, officer: Officer, number: int, now_ms: i
 def _load_case_payments(
     snapshot: ReadSnapshot, officer: Officer, case: CaseFile
 ) -> dict[int, IndexedPayment]:
-    """Return the payments of a case's money flow, alerts and seizures, by position."""
     flow_positions = set(case.flow.positions[:FLOW_RECEIPTS_MAX])
     payments = dict(load_payments_at(snapshot, officer.viewer, flow_positions))
     for alert in case.alerts:

@@ -298,7 +298,6 @@ def _list_case_accounts(
 def _load_first_alerts(
     snapshot: ReadSnapshot, bank: int, numbers: list[int]
 ) -> dict[int, AlertDetails]:
-    """Return the details of the first alert of each of these cases."""
     first_alerts = select(func.min(ALERTS.c.number)).group_by(ALERTS.c.case_number)
     first_alerts = first_alerts.where(ALERTS.c.bank == bank, ALERTS.c.case_number.in_(numbers))
     rows = snapshot.connection.execute(
@@ -314,7 +313,6 @@ def _load_first_alerts(
 def build_case_summaries(
     snapshot: ReadSnapshot, officer: Officer, rows: Sequence[Row[Any]]
 ) -> tuple[CaseSummary, ...]:
-    """Convert rows of `CASES` into summaries."""
     group_columns = ALERTS.c.case_number, ALERTS.c.source, ALERTS.c.title
     counts = defaultdict(list)
     case_numbers = [row.number for row in rows]

@@ -29,7 +29,6 @@ def serialize_case_summary(case: CaseSummary) -> documents.CaseSummary:
 
 
 def serialize_case_file(case: CaseFile, statements: list[str] | None = None) -> documents.CaseFile:
-    """Serialize a case in full."""
     return build_document(
         documents.CaseFile,
         case,

@@ -77,8 +77,6 @@ class NewEvent:
 
 @dataclass(frozen=True, slots=True)
 class CaseKey:
-    """Identifies a case."""
-
     bank: int
     number: int
 

@@ -366,7 +366,6 @@ class _PastLedger:
                 self.customers[row.account] = row.customer
 
     def iter_payments(self, assessments: PastAssessments) -> Iterator[tuple[Any, PastPayment]]:
-        """Yield each payment in one asset, with the row of its first leg."""
         for position, position_rows in groupby(self._rows, key=lambda row: row.position):
             self._position = position
             rows = list(position_rows)

@@ -89,7 +89,6 @@ def load_day_fraud_alerts(
 
 
 def can_record_disposition(page_request: PageRequest) -> bool:
-    """Return whether the user may record fraud dispositions."""
     return may_record_disposition(page_request.viewer, compliance=page_request.identity.compliance)
 
 

@@ -54,8 +54,6 @@ class FraudAlertView:
 
 @dataclass(frozen=True, slots=True)
 class FraudServiceStatus:
-    """The status of the fraud service."""
-
     health: Health
     """The service's latest health report."""
     reported_ms: int

@@ -277,7 +277,6 @@ def find_uncleared_hit_ids(
 
 
 def count_hits(connection: Connection, bank: int) -> dict[str, int]:
-    """Return the number of a bank's hits in each state."""
     query = select(HITS.c.state, func.count()).filter_by(bank=bank).group_by(HITS.c.state)
     counts_by_state = {state: count for state, count in connection.execute(query)}  # noqa: C416  # rows are not pairs to mypy
     return {state: counts_by_state.get(state, 0) for state in ("open", "cleared", "confirmed")}

@@ -257,7 +257,6 @@ def save_approvals(
 def load_approvals(
     connection: Connection, vault: Vault, digests: Iterable[bytes]
 ) -> list[StoredApproval]:
-    """Return the approvals that have these digests."""
     queries = (select(APPROVALS).where(APPROVALS.c.digest.in_(part)) for part in batched(digests))
     return decrypt_approvals(vault, [row for query in queries for row in connection.execute(query)])
 

@@ -117,7 +117,6 @@ class CustomerPayment(NamedTuple):
 
     @property
     def has_erased_party(self) -> bool:
-        """Whether the customer or the counterparty has been erased."""
         had_parties = self.sealed is not None or not self.id.startswith(b"pacs")
         return had_parties and self.counterparty is None
 

@@ -134,8 +134,6 @@ class DriftedFeature(Struct, frozen=True):
 
 
 class Health(Struct, frozen=True):
-    """A health report of the fraud service."""
-
     height: int
     """All payments up to this block have been scored."""
     model: str

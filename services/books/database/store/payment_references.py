@@ -79,7 +79,6 @@ def store_references(
 def encrypt_reference_rows(
     vault: Vault, texts: Mapping[PaymentKey, str], now_ms: int
 ) -> list[dict[str, Any]]:
-    """Encrypt references and return the rows to insert."""
     accounts = list({account for account, _ in texts})
     owner_by_account = dict(zip(accounts, lookup_account_owners(vault, accounts), strict=True))
     ciphertexts = vault.encrypt_many(

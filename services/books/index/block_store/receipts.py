@@ -148,10 +148,6 @@ class _ProvableBlock:
         return OUTCOME.decode_trusted(self._block.outcomes[index]).digest
 
     def build_receipt(self, index: int, body: bytes) -> Receipt:
-        """Build the receipt for the transaction outcome at this index of the block.
-
-        `body` is the signed transaction.
-        """
         block = self._block
         has_body = index < len(self._block.bodies)
         paths = self._body_path(index) if has_body else (), self._outcome_path(index)

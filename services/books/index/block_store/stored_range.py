@@ -123,7 +123,6 @@ def decode_range(data: bytes) -> StoredRange:
 
 
 def encode_full_range(encoded_range: bytes) -> bytes:
-    """Return the stored form of an encoded `BlockRange`."""
     return compress(encoded_range, _COMPRESSION_LEVEL)
 
 
@@ -133,7 +132,6 @@ def is_feed_page(data: bytes) -> bool:
 
 
 def encode_feed_page(encoded_page: bytes) -> bytes:
-    """Return the stored form of an encoded `FeedPage`."""
     return _PAGE_MARKER + compress(encoded_page, _COMPRESSION_LEVEL)
 
 

@@ -31,7 +31,6 @@ class BankChange(NamedTuple):
 
 
 def get_root_account(chain: int, bank: int) -> AccountId:
-    """Return the id of a bank's root account."""
     return account_id(chain, ParticipantId(bank), ROOT_SERIAL)
 
 

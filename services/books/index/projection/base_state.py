@@ -243,7 +243,6 @@ class _BaseWriter:
         return OUTCOME.encode(Outcome(*values))
 
     def _write_holdings(self) -> None:
-        """Set each bank's total to its balances and reserved funds."""
         cache, reserved = self._cache, _sum_reservations(self._state.payments)
         totals = Counter({key: -total for key, (_, total) in cache.holdings.items()})
         for id_, account in self._state.accounts.items():

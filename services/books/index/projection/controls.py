@@ -384,7 +384,6 @@ class _ControlWriter:
         kind: int,
         step: int,
     ) -> None:
-        """Replace the current version of a restriction with the changed one."""
         table = self._controls.restrictions
         bank, subject = owner
         before, after = change

@@ -98,7 +98,6 @@ class BlockRows:
         self._denied_digests: set[bytes] = set()
 
     def add_transaction(self, position: int, transaction: Any, outcome: RawOutcome) -> None:
-        """Add the rows for a transaction of this block."""
         legs = select_row_legs(transaction, outcome.status)
         # A transfer gets here only if it did not settle, and then it has no effect.
         if legs and outcome.kind != TRANSFER and outcome.status != Status.REJECTED:

@@ -240,7 +240,6 @@ def build_actions(request: web.Request) -> ApprovalActions:
 
 
 def serialize_approval(view: ApprovalView) -> Approval:
-    """Convert an approval to its model."""
     approval = view.stored
     transaction, message, line = approval.transaction, approval.message, approval.line
     encoded_transaction = approval.raw

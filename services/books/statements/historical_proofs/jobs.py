@@ -116,7 +116,6 @@ def find_proof_job(
 
 
 def list_pending_proof_jobs(connection: Connection) -> list[ProofJob]:
-    """Return all pending proof jobs."""
     rows = connection.execute(
         select(PROOF_JOBS).where(
             PROOF_JOBS.c.reached < PROOF_JOBS.c.last, PROOF_JOBS.c.why.is_(None)
