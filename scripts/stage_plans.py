@@ -18,8 +18,12 @@ RELEASED = ROOT.parent / "shared/released"
 them.
 """
 LOW_PRIORITY = ("nice", "-n", "10")
-SLOTS = 3
+IDLE_PRIORITY = ("chrt", "--idle", "0", *LOW_PRIORITY)
+"""Linux treats a core with only such processes as free, so a server that wakes gets it at once."""
+SLOTS = 4
 """Tests with servers wait about half of the time. More slots would make their timeouts expire."""
+LONG_SLOTS = 3
+"""The long run has several production networks in its queue."""
 
 STATIC_CHECKS = {
     "style": ("ruff", "check", "--quiet", "."),
@@ -28,20 +32,21 @@ STATIC_CHECKS = {
     "types": ("mypy",),
 }
 
-CPU_BOUND_TESTS = (
+SIMULATOR_TESTS = "tests/sim"
+MODEL_TESTS = (
     "tests/spec",
-    "tests/sim",
     "tests/explorer",
     "tests/scenarios",
     "tests/properties",
     "tests/unit/consensus",
     "tests/unit/node/core",
 )
+CPU_BOUND_TESTS = (SIMULATOR_TESTS, *MODEL_TESTS)
 """Tests that use no clocks or waits. They run at low priority, whenever other tests wait."""
 E2E_TESTS = ("tests/e2e", "tests/lifecycle")
 """Tests with networks of real nodes."""
 PRODUCTION_TESTS = "tests/production"
-"""Tests that share one costly network per form. No other servers run beside them, because a
+"""Tests that share one costly network per form. Only unit tests run beside them, because a
 payment is held if screening takes more than two seconds.
 """
 PRODUCTION_FORMS = ("ordinary", "confidential")
@@ -70,21 +75,21 @@ _LOAD_TESTS = ("amlsim", "kill", "faults", "members", "failure_injection", "demo
 """End-to-end tests that put their network under load, and therefore run one at a time."""
 
 BACKGROUND_STAGES = {
-    "simulator": ("tests/sim",),
-    "models": (*CPU_BOUND_TESTS, "tests/unit/contracts", "tests/vectors"),
+    "simulator": (SIMULATOR_TESTS,),
+    "models": (*MODEL_TESTS, "tests/unit/contracts", "tests/vectors"),
 }
 E2E_STAGES = {
     "production": (PRODUCTION_TESTS,),
     "operations": (OPERATIONS_TESTS,),
     "services": (SERVICES,),
     "containers": (KUBERNETES_TESTS,),
-    "sandbox": (SANDBOX_TESTS,),
-    "load": tuple(f"tests/e2e/test_{name}.py" for name in _LOAD_TESTS),
-    "e2e-a-b": ("tests/e2e/test_[ab]*",),
     "e2e-c-h": ("tests/e2e/test_[c-h]*",),
-    "e2e-i-q": ("tests/e2e/test_[i-q]*",),
+    "e2e-a-b": ("tests/e2e/test_[ab]*",),
     "e2e-r-z": ("tests/e2e",),
+    "sandbox": (SANDBOX_TESTS,),
+    "e2e-i-q": ("tests/e2e/test_[i-q]*",),
     "lifecycle": ("tests/lifecycle",),
+    "load": tuple(f"tests/e2e/test_{name}.py" for name in _LOAD_TESTS),
     "chaos": (CHAOS_TESTS,),
 }
 UNIT_STAGES = {
@@ -97,7 +102,7 @@ UNIT_STAGES = {
     "other": ("tests",),
 }
 """The stages of a full run, in starting order, with patterns for their files or folders. A file
-belongs to the first stage that matches it. Unit tests come last, because they are short.
+belongs to its most specific pattern. Stages that install servers start first, then the longest.
 """
 CI_FORMS = {"production": "confidential", "chaos": "ordinary", "operations": "ordinary"}
 """The form of each production network in CI. The long run uses both forms."""
@@ -158,11 +163,13 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, is_long: bool) -> 
     checks = [] if is_long else _list_static_checks(LOW_PRIORITY)
     # The chaos network takes half a core while it idles, so it costs less if it ends sooner.
     alone = [name for name in e2e if name in ("production", "chaos")]
+    priority = LOW_PRIORITY if is_long else IDLE_PRIORITY
     return Plan(
         before_queue=build_stages(alone),
-        queue=build_stages(name for name in (*e2e, *UNIT_STAGES) if name not in alone),
-        background=(*build_stages(BACKGROUND_STAGES, LOW_PRIORITY), *checks),
-        slots=SLOTS,
+        queue=build_stages(name for name in e2e if name not in alone),
+        fillers=build_stages(UNIT_STAGES),
+        background=(*build_stages(BACKGROUND_STAGES, priority), *checks),
+        slots=LONG_SLOTS if is_long else SLOTS,
     )
 
 
@@ -172,13 +179,14 @@ def assign_test_files() -> dict[str, list[str]]:
     files: dict[str, list[str]] = {name: [] for name in stages}
     for path in sorted((ROOT / "tests").rglob("test_*.py")):
         file = str(path.relative_to(ROOT))
-        matching_stages = (
-            name
+        _, stage = max(
+            (len(pattern.partition("[")[0]), name)
             for name, patterns in stages.items()
-            if any(fnmatchcase(f"{file}/", f"{pattern}/*") for pattern in patterns)
+            for pattern in patterns
+            if fnmatchcase(f"{file}/", f"{pattern}/*")
         )
         if "/node_modules/" not in file:
-            files[next(matching_stages)].append(file)
+            files[stage].append(file)
     return files
 
 

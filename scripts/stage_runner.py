@@ -36,19 +36,23 @@ class Plan:
     slots: int = 1
     """With one slot, the output of the queued stages is shown while they run."""
     before_queue: tuple[Stage, ...] = ()
-    """Stages that run first, one at a time, with only the background stages beside them."""
+    """Stages that run first, one at a time. The queue waits for them."""
+    fillers: tuple[Stage, ...] = ()
+    """Stages that use at most one core. They have the last slot from the start, and the other
+    slots once the queue is empty.
+    """
 
     @property
     def stages(self) -> tuple[Stage, ...]:
-        return (*self.background, *self.before_queue, *self.queue)
+        return (*self.background, *self.before_queue, *self.queue, *self.fillers)
 
     def keep_stages(self, names: Collection[str]) -> "Plan":
         """Return this plan with only the named stages."""
-        queue, background, before_queue = (
+        queue, background, before_queue, fillers = (
             tuple(stage for stage in stages if stage.name in names)
-            for stages in (self.queue, self.background, self.before_queue)
+            for stages in (self.queue, self.background, self.before_queue, self.fillers)
         )
-        return Plan(queue, background, self.slots, before_queue)
+        return Plan(queue, background, self.slots, before_queue, fillers)
 
 
 class StageResult(NamedTuple):
@@ -103,7 +107,8 @@ def run_plan(
     plan: Plan, on_result: Callable[[StageResult], None] = lambda _: None
 ) -> list[StageResult]:
     """Run all stages, print the output of each when it ends, and return the results."""
-    started_s, queue, later = time.monotonic(), deque(plan.before_queue), plan.queue
+    started_s = time.monotonic()
+    first, queue, fillers = deque(plan.before_queue), deque(plan.queue), deque(plan.fillers)
     background = sorted(plan.background, key=lambda stage: not stage.is_pytest)
     worker_count = plan.slots + sum(stage.is_pytest for stage in background)
     running: dict[int, _RunningStage] = {}
@@ -123,12 +128,15 @@ def run_plan(
     try:
         for slot, stage in enumerate(background, plan.slots):
             start(stage, slot)
-        while queue or later or running:
-            if not queue and all(slot >= plan.slots for slot in running):
-                queue, later = deque(later), ()
-            for slot in range(plan.slots):
-                if queue and slot not in running and not (slot and queue[0] in plan.before_queue):
-                    start(queue.popleft(), slot)
+        while first or queue or fillers or running:
+            is_queue_open = {result.stage for result in results}.issuperset(plan.before_queue)
+            for slot in sorted(set(range(plan.slots)) - running.keys()):
+                if first and slot == 0:
+                    start(first.popleft(), slot)
+                elif fillers and slot == plan.slots - 1:
+                    start(fillers.popleft(), slot)
+                elif is_queue_open and (queue or fillers):
+                    start((queue or fillers).popleft(), slot)
             time.sleep(POLL_INTERVAL_S)
             for slot in list(running):
                 if result := running[slot].poll(started_s):

@@ -27,7 +27,7 @@ def replay_in_subprocess(hash_seed: str) -> object:
         env={**os.environ, "PYTHONHASHSEED": hash_seed},
         capture_output=True,
         check=True,
-        timeout=60,
+        timeout=3_600,  # this stage runs only while a core is idle
     )
     return json.loads(result.stdout)
 

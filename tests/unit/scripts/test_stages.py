@@ -86,6 +86,19 @@ def test_queue_starts_after_the_stages_before_it(tmp_path):
     assert not any(result.has_failed for result in results)
 
 
+def test_fillers_run_one_at_a_time_beside_the_first_stages(tmp_path):
+    one, two = str(tmp_path / "one"), str(tmp_path / "two")
+    first = build_stage(
+        "first", f"import os, time\nwhile not os.path.exists({two!r}): time.sleep(0.01)"
+    )
+    fillers = (
+        build_stage("one", f"import time; time.sleep(0.3); open({one!r}, 'w').close()"),
+        build_stage("two", f"open({two!r}, 'w').close(); open({one!r}).close()"),
+    )
+    results = run_plan(Plan((), slots=4, before_queue=(first,), fillers=fillers))
+    assert [result.has_failed for result in results] == [False] * 3
+
+
 def test_resume_skips_only_stages_that_passed_on_the_same_files(tmp_path):
     checkout = tmp_path / "checkout"
     checkout.mkdir()
