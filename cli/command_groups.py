@@ -13,7 +13,7 @@ from typing import Any, ClassVar, Final, TypeVar
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from tallystick.cli.command_table import COMMANDS, SECTIONS, Entry
+from tallystick.cli.command_table import COMMANDS, SECTIONS, SUPERSEDED, Entry
 from tallystick.cli.error_boundary import error_boundary, guard_wallet_command
 from tallystick.cli.extras import Extra
 from tallystick.cli.wallet_support.option_groups import expand_option_groups
@@ -25,6 +25,7 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 _IS_SERVER: Final = "tallystick.is_server"
 _AS_JSON: Final = "tallystick.as_json"
 """Keys in `Context.meta`, which all the groups on a command line share."""
+_SUPERSEDED: Final = "Superseded commands"
 
 
 class CommandGroup(TyperGroup):
@@ -48,17 +49,16 @@ class CommandGroup(TyperGroup):
             return super().invoke(ctx)
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        """List the commands, in two sections if the group has `headings`."""
-        if self.headings is None:
-            super().format_commands(ctx, formatter)
-            return
-        own_names = [name for name in self.commands if name not in self.entries]
-        summaries = {name: command.help or "" for name, command in self.commands.items()}
-        sections = zip(self.headings, (self.entries, own_names), strict=True)
-        _write_sections(
-            formatter,
-            {heading: {name: summaries[name] for name in names} for heading, names in sections},
-        )
+        """List the commands under the group's `headings`, and the superseded ones last."""
+        table_heading, own_heading = self.headings or ("Commands", "Commands")
+        sections: dict[str, dict[str, str]] = {table_heading: {}, own_heading: {}, _SUPERSEDED: {}}
+        for name, command in self.commands.items():
+            if advice := SUPERSEDED.get(" ".join([*_list_command_names(ctx), name])):
+                sections[_SUPERSEDED][name] = advice
+            elif not command.hidden:
+                heading = table_heading if name in self.entries else own_heading
+                sections[heading][name] = command.short_help or command.help or ""
+        _write_sections(formatter, {heading: rows for heading, rows in sections.items() if rows})
 
 
 class RootGroup(CommandGroup):
@@ -73,6 +73,10 @@ class RootGroup(CommandGroup):
             for heading, entries in SECTIONS.items()
         }
         _write_sections(formatter, sections)
+
+
+def _list_command_names(ctx: Any) -> list[str]:
+    return [*_list_command_names(ctx.parent), ctx.info_name] if ctx.parent else []
 
 
 def _write_sections(formatter: Any, sections: Mapping[str, Mapping[str, str]]) -> None:
@@ -207,6 +211,13 @@ class CommandWithEarlierFlags(TyperCommand):
             earlier_flags = [flag for flag in parameter.opts if flag.startswith("--")][1:]
             parameter.opts = [flag for flag in parameter.opts if flag not in earlier_flags]
         return parameters
+
+    def format_help_text(self, ctx: Any, formatter: Any) -> None:
+        """Write the description, and the alternative to a superseded command."""
+        super().format_help_text(ctx, formatter)
+        if advice := SUPERSEDED.get(" ".join(_list_command_names(ctx))):
+            with formatter.section("Superseded"):
+                formatter.write_text(advice)
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         """Write the arguments and options under their current names."""

@@ -232,7 +232,7 @@ SECTIONS: Final[Mapping[str, Mapping[str, Entry]]] = {
         ),
         "doctor": Entry(
             "doctor.commands:doctor",
-            "Check whether this machine is ready to run a node, and suggest a fix for each problem.",
+            "Start a diagnosis: check this machine, your node and your bank, and suggest fixes.",
         ),
         "ledger": Entry(
             "ledger.commands:ledger_app",
@@ -310,3 +310,20 @@ COMMANDS: Final[Mapping[str, Entry]] = _LISTED | {
     "people": replace(_LISTED["personal-data"], is_hidden=True),
 }
 """Every top-level command, including the earlier names."""
+
+SUPERSEDED: Final[Mapping[str, str]] = {
+    "books install": "For a bank, use `bank install`.",
+    "books run": "For a bank, use `bank run`.",
+    "compliance init": "Use `bank setup`.",
+    "fraud install": "For a bank, use `bank install`.",
+    "fraud rules init": "Use `bank setup`.",
+    "fraud run": "For a bank, use `bank run`.",
+    "fraud screening embargo": "Use `[screening]` in `bank.toml`.",
+    "fraud screening set": "Use `[screening]` in `bank.toml`.",
+    "holds set-reviewers": "Use `[reviewers]` in `bank.toml`.",
+    "iso install": "Use `bank install`.",
+    "iso run": "Use `bank run`.",
+    "iso trust": "Use `bank setup`.",
+    "network up": "To try Tallystick, use `sandbox`.",
+}
+"""Commands that keep working but are listed last, each with the recommended alternative."""

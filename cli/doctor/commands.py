@@ -54,10 +54,13 @@ def doctor(
         typer.Option("--token-file", help="Like --as, with the bank's token from this file."),
     ] = None,
 ) -> None:
-    """Check whether this machine is ready to run a node, and suggest a fix for each problem.
+    """Start a diagnosis: check this machine, your node and your bank, and suggest fixes.
 
     The command is read-only. Exit codes: 0 if all checks passed, 3 if there are warnings, 1 if
     there are errors.
+
+    If it finds no cause, run `bank check` for your bank's services, `node check` for a node that
+    does not start, or `why-stalled` for payments that do not settle.
     """
     findings = list(_collect_findings(config))
     network_path = network or Path("network.json")

@@ -20,6 +20,7 @@ from reference.formatting import (
     render_table,
     wrap,
 )
+from tallystick.cli.command_table import SUPERSEDED
 
 Command = Any
 Parameter = Any
@@ -77,6 +78,7 @@ An error's `code` field contains a reason code, an SDK error code or one of the 
 
 def generate() -> str:
     visible_commands = dict(_walk_commands("tallystick", typer.main.get_command(program.app)))
+    superseded = {name: visible_commands.pop(f"tallystick {name}") for name in SUPERSEDED}
     blocks = [INTRODUCTION, "## Commands", _render_index("tallystick", visible_commands)]
     shared_rows = _find_shared_options(visible_commands)
     blocks += [
@@ -84,10 +86,18 @@ def generate() -> str:
         "These options have the same meaning in every command that lists them as shared.",
         render_table(_OPTION_COLUMNS, shared_rows),
     ]
-    blocks += ["## Environment variables", *_render_environment(visible_commands), EXIT_CODES]
+    blocks += ["## Environment variables", *_render_environment(visible_commands | superseded)]
+    blocks.append(EXIT_CODES)
     for path, command in visible_commands.items():
         blocks += [f"{'##' if path.count(' ') == 1 else '###'} `{path}`"]
         blocks += _render_command(path, command, visible_commands, shared_rows)
+    blocks += [
+        "## Superseded commands",
+        "These commands [keep working](compatibility.md#superseded-commands).",
+    ]
+    for name, command in superseded.items():
+        blocks += [f"### `tallystick {name}`", f"**Superseded.** {SUPERSEDED[name]}"]
+        blocks += _render_command(f"tallystick {name}", command, visible_commands, shared_rows)
     return render_page("Command-line reference", *blocks)
 
 
