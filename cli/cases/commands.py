@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 cases_app = top_level_group("cases")
 
 Institution = Annotated[
-    str, typer.Argument(help="Log owner: a bank's number or name, supervisor, or operator.")
+    str, typer.Argument(help="Log owner: a bank's number or name, regulator, or operator.")
 ]
 
 
@@ -156,11 +156,10 @@ def _resolve_institution(banks: Banks, text: str) -> int:
     ids_by_name: dict[str, int] = {bank.name.casefold(): bank.id for bank in banks}
     ids_by_name |= {str(bank.id): bank.id for bank in banks}
     ids_by_name |= {"supervisor": SUPERVISOR, "operator": OPERATOR}
+    ids_by_name.setdefault("regulator", SUPERVISOR)  # a participant of that name keeps its own log
     if (institution_id := ids_by_name.get(text.strip().casefold())) is None:
         choices = ", ".join(f"{bank.id} ({bank.name})" for bank in banks)
-        raise CommandError(
-            "BAD_FIELD", f"unknown log {text!r}; use supervisor, operator, {choices}"
-        )
+        raise CommandError("BAD_FIELD", f"unknown log {text!r}; use regulator, operator, {choices}")
     return institution_id
 
 

@@ -44,6 +44,6 @@ def format_replay_lines(document: dict[str, Any]) -> Iterator[str]:
     yield f"Replay of the {format_payment_count(replay['payments'])} that your token may read, from {period}:"
     yield from format_result_lines(replay)
     if not replay["payments"]:
-        yield "  a bank's token reads only its own accounts; a supervisor's token reads all"
+        yield "  a bank's token reads only its own accounts; a regulator's token reads all"
     if replay["omits_r28"]:
         yield "  not replayed: the fraud score rule of protocol level 3 (R28)"

@@ -184,4 +184,4 @@ async def _check_books_confidentiality(
     except (Silent, WalletError) as error:
         return unchecked_finding(subject, str(error))
     message = "these full books accept this bank's token, and their proofs reveal other banks"
-    return error_finding(subject, message, "let them accept only supervisors' tokens")
+    return error_finding(subject, message, "let them accept only regulators' tokens")

@@ -108,7 +108,7 @@ def pay(
 def show(
     asset: Asset,
     bank: Annotated[
-        str, typer.Option(help="For a supervisor: the bank's name or participant id.")
+        str, typer.Option(help="For a regulator: the bank's name or participant id.")
     ] = "",
     *,
     holder: Holder,

@@ -263,7 +263,7 @@ class Receipt2(Receipt, frozen=True):
 
     outcome: Outcome2
     findings: ShownFindings | None = None
-    """The AML findings, for the payer's bank and the supervisor. None if withheld or no rule
+    """The AML findings, for the payer's bank and the regulator. None if withheld or no rule
     ran.
     """
 

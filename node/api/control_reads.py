@@ -106,7 +106,7 @@ async def get_limits(request: web.Request) -> schemas.LimitsResponse:
 @with_quorum_read
 async def get_controls(request: web.Request) -> web.Response:
     """Get the compliance control records of an account and its customer, with proofs. Only the
-    account's bank and supervisors may read these compliance records.
+    account's bank and regulators may read these compliance records.
     """
     signed_read = await begin_signed_read(request)
     reader, account_id, account = _load_requested_account(request)

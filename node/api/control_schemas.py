@@ -86,7 +86,7 @@ class IncomingPaymentFinding(_Model):
 
 
 class ConfidentialControls(_Model):
-    """The controls that are visible only to the account's bank and supervisors."""
+    """The controls that are visible only to the account's bank and regulators."""
 
     customer: Hex | None
     customer_accounts: list[Hex]

@@ -125,7 +125,7 @@ def test_route_declared_twice_prevents_startup(tmp_path: Path) -> None:
         make_app(NodeApiHarness(tmp_path).parts, (*ROUTES, public_copy))
 
 
-@pytest.mark.control("AML supervisor", "a supervisor's node cannot submit transactions")
+@pytest.mark.control("AML regulator", "a regulator's node cannot submit transactions")
 def test_observer_has_only_get_routes() -> None:
     assert all(route.method == "GET" for route in observer_routes())
 

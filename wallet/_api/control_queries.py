@@ -17,7 +17,7 @@ class ControlQueriesMixin(GovernanceMixin):
         """Return an account's verified restrictions, linked customer and account-level AML rules.
 
         The result is confidential. The access token must belong to the account's bank or a
-        supervisor.
+        regulator.
 
         Args:
             account: The account to query.
@@ -41,7 +41,7 @@ class ControlQueriesMixin(GovernanceMixin):
         The result is verified with state proofs.
 
         If the seed is public, other banks can infer the account's balances until `replace_seed` is
-        called. The access token must belong to the account's bank or a supervisor.
+        called. The access token must belong to the account's bank or a regulator.
 
         Args:
             account: The account to query. Only root accounts start with a public seed.

@@ -139,7 +139,7 @@ class QueuesMixin(InstructionsMixin):
         Args:
             asset: The asset code.
             bank: The bank's participant id. Defaults to the bank of the wallet's account. Only a
-                supervisor may read another bank's queue.
+                regulator may read another bank's queue.
 
         Returns:
             The queue as of `PaymentQueue.height`.

@@ -33,7 +33,7 @@ class ReservedFundsMixin(SubmissionMixin):
         funds.
 
         The list comes from the books service. Each entry is verified against its receipt. The
-        access token must belong to the account's bank or a supervisor.
+        access token must belong to the account's bank or a regulator.
 
         Args:
             holder: The paying account.

@@ -250,7 +250,7 @@ class RootKeyRecoveryMixin(BankChangesMixin):
 
         Raises:
             NotSent: The bank is unknown, or the network's protocol level is too low.
-            Denied: The access token does not belong to the bank or to a supervisor.
+            Denied: The access token does not belong to the bank or to a regulator.
             Unreachable: No node responded.
         """
         bank_id = self._resolve_bank(bank, await self._fetch_bank_entries())

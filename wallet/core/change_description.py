@@ -144,7 +144,7 @@ class NameFormatter:
         account.
         """
         name = self._root_account_names.get(account)
-        return f"{name}'s own account {account.hex()}" if name else f"account {account.hex()}"
+        return f"{name}'s root account {account.hex()}" if name else f"account {account.hex()}"
 
 
 def format_grouped_amount(amount_minor: int, asset: str, terms: Terms) -> str:

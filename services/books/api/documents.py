@@ -147,13 +147,13 @@ class Case(Struct, frozen=True, kw_only=True):
     ended: Payment | None
     """The final outcome; null while the payment is held."""
     decisions: list[Ruled]
-    """Reviewers' decisions, oldest first. Visible to the payer's bank and supervisors."""
+    """Reviewers' decisions, oldest first. Visible to the payer's bank and regulators."""
     usual: Usual | None
-    """The paying account's usual activity. Visible to the payer's bank and supervisors while the
+    """The paying account's usual activity. Visible to the payer's bank and regulators while the
     payment is held.
     """
     since_held: list[PayerActivity] | None
-    """The paying account's activity since the hold. Visible to the payer's bank and supervisors
+    """The paying account's activity since the hold. Visible to the payer's bank and regulators
     while the payment is held.
     """
     legs: list[Payment] | UnsetType = UNSET

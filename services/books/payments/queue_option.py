@@ -65,7 +65,7 @@ def build_queued_payment(
     if not can_queue(snapshot, viewer, transfer.account):
         raise Refused(
             RejectReason.NOT_A_SETTLEMENT_ACCOUNT,
-            "Only the bank's own account and its settlement account can queue payments. Choose "
+            "Only the bank's root account and its settlement account can queue payments. Choose "
             "one of them, or choose to reject the payment if it cannot settle immediately.",
         )
     earliest_ms = _next_opening_ms(load_current_calendar(snapshot, transfer.asset), now_ms)

@@ -69,7 +69,7 @@ def load_account_names(
         for account in parties.keys() & list_blocked_funds_accounts(snapshot, viewer):
             names[account] = BLOCKED_FUNDS
         for account in parties.keys() & {derive_root_account(snapshot.genesis, viewer.staff_bank)}:
-            names[account] = "Bank\N{RIGHT SINGLE QUOTATION MARK}s own account"
+            names[account] = "Root account"
     settlement_accounts = parties.keys() & get_settlement_accounts(snapshot).values()
     return names | dict.fromkeys(settlement_accounts, "Settlement account")
 

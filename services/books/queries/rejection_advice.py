@@ -389,7 +389,7 @@ _ADVICE: Final[Mapping[RejectReason, Advice]] = MappingProxyType(
             "Queued behind a more urgent payment", "Add funds, or change the order of the queue."
         ),
         RejectReason.NOT_A_SETTLEMENT_ACCOUNT: Advice(
-            "Only a bank's own account can schedule a payment",
+            "Only a root or settlement account can schedule a payment",
             "Send the payment without an earliest time, with a new id.",
         ),
         RejectReason.BLOCKED_BY_QUEUE: Advice(

@@ -221,7 +221,7 @@ def _require_gap_covered(
         f"hours after block {height_before}, and the account went on paying."
     )
     if is_following_feed(snapshot.connection):
-        message += " Ask the supervisor or an operator for a statement from full books."
+        message += " Ask the regulator or an operator for a statement from full books."
     raise Refused(RejectReason.NOT_FOUND, message)
 
 

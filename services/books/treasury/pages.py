@@ -256,7 +256,7 @@ def _name_accounts(
     )
     root = derive_root_account(snapshot.genesis, bank or 0)
     settlement_account = get_settlement_accounts(snapshot).get(bank or 0, root)
-    roles = {root: "Bank’s own account"}
+    roles = {root: "Root account"}
     if settlement_account != root:
         roles = {settlement_account: "Settlement account", root: "Root account"}
     if isinstance(subject, int):

@@ -153,8 +153,8 @@ async def test_tiers_assets_and_roles_accept_bank_names(memory_wallet: InMemoryW
         "Accounts of tier 3 may send at most 100.000 KWD in one payment, from the next block on. Currently no limit is set, so all their payments are rejected.",
         "Accounts of tier 3 may send at most 1,000.500 KWD within 24 hours, from the next block on. Currently no limit is set, so all their payments are rejected.",
         f"Account {bob.hex()} moves to tier 3, whose limits apply immediately. Its current tier is 1.",
-        f"Alder's own account {alder} becomes compliance: it sets limits and tiers.",
-        f"Birch's own account {birch} becomes successor: it may replace the governor after 10 days without activity by the governor.",
+        f"Alder's root account {alder} becomes compliance: it sets limits and tiers.",
+        f"Birch's root account {birch} becomes successor: it may replace the governor after 10 days without activity by the governor.",
     )
     assert memory_wallet.settle(plan) == [0]
     assert ledger.accounts[bob].tier == 3

@@ -87,7 +87,7 @@ async def show_incoming_findings_page(page_request: PageRequest) -> web.StreamRe
 
 async def _parse_control_query(page_request: PageRequest, detail: ControlDetail) -> ControlQuery:
     if not page_request.viewer.can_see_controls(detail, page_request.viewer.bank):
-        raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
+        raise Refused(RejectReason.FORBIDDEN, "This page is for banks and regulators.")
     banks = await page_request.books.load_banks()
     bank = {str(bank.id): int(bank.id) for bank in banks}.get(page_request.query_parameter("bank"))
     return ControlQuery(bank=bank, before=page_request.position_parameter("before"))

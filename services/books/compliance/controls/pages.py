@@ -1,5 +1,5 @@
 """An account's controls page: its limit rows with their usage, customer, restrictions and incoming
-findings, and the buttons that restrict it. Only its bank and the supervisor may open it.
+findings, and the buttons that restrict it. Only its bank and the regulator may open it.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -188,7 +188,7 @@ def _load_account_controls(
     )
     holder = parties[number]
     if not viewer.can_see_controls(ControlDetail.RESTRICTIONS, holder.participant, account):
-        raise Refused(RejectReason.FORBIDDEN, "This page is for banks and supervisors.")
+        raise Refused(RejectReason.FORBIDDEN, "This page is for banks and regulators.")
     full_query = ControlQuery(account=account, limit=LIMIT_MAX)
     history_query = ControlQuery(account=account, limit=HISTORY_MAX)
     limit_sets = list_active_limit_sets(snapshot, viewer, full_query).lines

@@ -28,7 +28,7 @@ class Notice(Struct, frozen=True, kw_only=True):
     verdict: Verdict | None
     """Your organization's disposition."""
     bank_verdict: Verdict | None
-    """The disposition recorded by the payer's bank. For supervisors only."""
+    """The disposition recorded by the payer's bank. For regulators only."""
     earlier_verdicts: list[Verdict]
     """The dispositions that `verdict` replaced, newest first; at most 100."""
     earlier_bank_verdicts: list[Verdict]

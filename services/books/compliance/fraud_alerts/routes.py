@@ -68,7 +68,7 @@ _JUDGED_VALUES: Final = {None: None, "true": True, "false": False}
 )
 async def list_fraud_alerts(request: web.Request) -> documents.PageOfNotices:
     """List payments with a high fraud score, with the reasons, newest first. A bank sees payments
-    from its own accounts; a supervisor sees all.
+    from its own accounts; a regulator sees all.
     """
     deps = request.app[BOOKS]
     viewer = get_viewer(request)

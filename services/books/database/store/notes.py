@@ -130,7 +130,7 @@ def pseudonymize_plaintext_authors(connection: Connection, vault: Vault) -> None
 
 
 def _note_owner(viewer: Viewer) -> int | None:
-    """Return the owner of the viewer's notes: a bank id, or None for the supervisor.
+    """Return the owner of the viewer's notes: a bank id, or None for the regulator.
 
     Raises `Refused(FORBIDDEN)` for a customer's token.
     """
@@ -138,7 +138,7 @@ def _note_owner(viewer: Viewer) -> int | None:
         return None
     if viewer.participant is None:
         raise Refused(
-            RejectReason.FORBIDDEN, "Notes are available only to bank staff and supervisors."
+            RejectReason.FORBIDDEN, "Notes are available only to bank staff and regulators."
         )
     return viewer.participant
 

@@ -1,6 +1,6 @@
 """Queries for the banks' payment queues, and for the funds with which an account can pay them.
 
-A queue is visible only to its bank and to the supervisor. The tables have only the current queues,
+A queue is visible only to its bank and to the regulator. The tables have only the current queues,
 so these queries do not support point-in-time snapshots.
 """
 
@@ -101,13 +101,13 @@ def require_readable_bank(snapshot: ReadSnapshot, viewer: Viewer, bank: int | No
     """Return the bank whose queue a request is about. It defaults to the viewer's own.
 
     Raises:
-        Refused: FORBIDDEN if the viewer may not see that bank's queue; BAD_REQUEST if a supervisor
+        Refused: FORBIDDEN if the viewer may not see that bank's queue; BAD_REQUEST if a regulator
             names no bank or an unknown one.
     """
     is_own_bank = viewer.bank is not None and bank in (None, viewer.bank)
     if not viewer.everything and not is_own_bank:
         raise Refused(
-            RejectReason.FORBIDDEN, "Only a bank's own staff and supervisors can see its queue."
+            RejectReason.FORBIDDEN, "Only a bank's own staff and regulators can see its queue."
         )
     bank_id = viewer.bank if bank is None else bank
     bank_ids = [participant.id for participant in snapshot.banks]

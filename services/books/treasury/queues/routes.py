@@ -31,7 +31,7 @@ from tallystick.services.books.treasury.queues import liquidity, schemas
 from tallystick.services.books.treasury.queues import queries as queues
 
 _ASSET_PARAM: Final = {"asset": "An asset code, such as USD. Required."}
-_BANK_PARAM: Final = {"bank": "The bank's number. Required for a supervisor."}
+_BANK_PARAM: Final = {"bank": "The bank's number. Required for a regulator."}
 
 ROUTES: Final = BooksRouteTable(has_etags=True, refusals=SEARCH_REFUSALS)
 

@@ -40,7 +40,7 @@ def test_long_lag_and_recovery_are_each_logged_once() -> None:
 
 @pytest.mark.control(
     "PCI 11.5.2",
-    "a supervisor's node reports when its own execution differs from what the banks signed",
+    "a regulator's node reports when its own execution differs from what the banks signed",
 )
 async def test_disk_failure_is_fatal_but_divergence_is_not() -> None:
     status_holder = [FakeFollowerStatus()]
