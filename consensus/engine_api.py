@@ -437,7 +437,3 @@ class Engine(Protocol):
         changed. The replica stores it with a final block.
         """
         return None
-
-
-Alarm = Anomaly
-"""The name of `Anomaly` in earlier releases."""

@@ -22,6 +22,11 @@ from tallystick.common.install_hint import pip_install_command
 
 audit_app = top_level_group("audit")
 
+SourceFolders = Annotated[
+    list[Path] | None,
+    typer.Argument(metavar="[DIR]...", help="Data directories, backups and archives."),
+]
+
 
 @audit_app.command("replay")
 def replay(
@@ -82,10 +87,7 @@ def export(
     to: Annotated[
         Path, typer.Option("--to", metavar="DIR", help="Output folder, which may already exist.")
     ],
-    sources: Annotated[
-        list[Path] | None,
-        typer.Argument(metavar="[DIR]...", help="Data directories, backups and archives."),
-    ] = None,
+    sources: SourceFolders = None,
     config: Annotated[
         Path | None,
         typer.Option("--config", help="A node's node.toml. Add --token if the node is running."),
@@ -126,10 +128,7 @@ def export_blocks(
     out: Annotated[Path, typer.Option("--out", metavar="FILE", help="The file to create.")],
     first: Annotated[int, typer.Option("--from", min=1, metavar="HEIGHT", help="First block.")],
     last: Annotated[int, typer.Option("--to", min=1, metavar="HEIGHT", help="Last block.")],
-    sources: Annotated[
-        list[Path] | None,
-        typer.Argument(metavar="[DIR]...", help="Data directories, backups and archives."),
-    ] = None,
+    sources: SourceFolders = None,
     config: Annotated[
         Path | None, typer.Option("--config", help="A stopped node's node.toml.")
     ] = None,

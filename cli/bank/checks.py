@@ -65,7 +65,6 @@ from tallystick.cli.doctor.findings import (
 )
 from tallystick.cli.founding.party_config import LAUNCH_TOKENS, read_charter_time_zone
 from tallystick.cli.founding.party_folder import PartyFolder
-from tallystick.cli.fraud.support import query_books
 from tallystick.cli.operator_support.output import format_error
 from tallystick.cli.wallet_support.wallet_factory import load_token_file
 from tallystick.common.errors import OperationalError
@@ -78,6 +77,7 @@ from tallystick.services.books.compliance.screening.signed_log import read_polic
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.fraud.config import load_config as load_fraud
+from tallystick.services.fraud.config import query_books
 from tallystick.services.fraud.screening.list_removals import describe_proposals
 from tallystick.services.iso.commands import GatewayAdmin, open_gateway_admin
 from tallystick.services.iso.config import load_config as load_gateway

@@ -19,7 +19,6 @@ from tallystick.cli.fraud.support import (
     PasswordFile,
     format_config_option,
     load_signer,
-    query_books,
     share_directories,
 )
 from tallystick.cli.operator_support.options import Json
@@ -31,7 +30,12 @@ from tallystick.services.books.compliance.fraud_alerts.queries import (
 )
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.store.fraud_tables import Health
-from tallystick.services.fraud.config import FraudConfig, load_config, load_feature_settings
+from tallystick.services.fraud.config import (
+    FraudConfig,
+    load_config,
+    load_feature_settings,
+    query_books,
+)
 from tallystick.services.fraud.history.examples import build_history_examples
 from tallystick.services.fraud.history.reader import HistoryOptions, parse_start_time, read_history
 from tallystick.services.fraud.ledger_examples import load_ledger_examples
@@ -222,12 +226,8 @@ def evaluate(
         evaluate_history,
         format_history_evaluation,
     )
-    from tallystick.services.fraud.model_builder import (
-        EVALUATION_SEED,
-        DatasetSize,
-        evaluate_model,
-        format_results,
-    )
+    from tallystick.services.fraud.model_builder import EVALUATION_SEED, DatasetSize, evaluate_model
+    from tallystick.services.fraud.model_card import format_results
     from tallystick.services.fraud.models.model_store import load_model
 
     files.require_history(history, since=since, alerts=alerts != 0.5)

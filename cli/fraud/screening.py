@@ -12,7 +12,7 @@ import typer
 
 from tallystick.cli.command_groups import command_group
 from tallystick.cli.fraud.blocked_amounts import blocked_amount_to_json, format_next_steps
-from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, query_books, read_opened_accounts
+from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, read_opened_accounts
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
@@ -31,7 +31,7 @@ from tallystick.services.books.compliance.screening.lists import ListVersion, li
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.store.access_log import OPERATOR_AUTHOR
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.fraud.config import FraudConfig, load_config
+from tallystick.services.fraud.config import FraudConfig, load_config, query_books
 from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
 from tallystick.services.fraud.screening.coverage import describe_coverage_gaps
 from tallystick.services.fraud.screening.embargoes import (

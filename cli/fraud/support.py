@@ -4,24 +4,20 @@ import asyncio
 import json
 import re
 import shlex
-from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import typer
 
 from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import KeySource, parse_key_argument, parse_key_source
-from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.fraud.config import FraudConfig, open_books_database
+from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.shared_files import LogConflict, synchronize_directories
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import ExternalSigner, open_signer
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.secret_file import read_secret_text
 
-T = TypeVar("T")
 Config = Annotated[Path, typer.Option("--config", help="Path to fraud.toml.")]
 Keystore = Annotated[
     Path,
@@ -63,23 +59,6 @@ def read_opened_accounts(config: Path) -> dict[str, str]:
     ):
         raise OperationalError(f"{path} is corrupt; restore it from a backup")
     return accounts
-
-
-def query_books(settings: FraudConfig, query: Callable[[Books], Awaitable[T]]) -> T:
-    """Run `query` on the books database and return its result. Raise `OperationalError` if the
-    database is unavailable.
-    """
-
-    async def run_query() -> T:
-        books = open_books_database(settings)
-        try:
-            return await query(books)
-        except Refused as error:
-            raise OperationalError(error.detail) from None
-        finally:
-            await books.database.close()
-
-    return asyncio.run(run_query())
 
 
 def share_directories(settings: FraudConfig, changed: Path | None = None) -> FraudConfig:

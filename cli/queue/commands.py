@@ -23,6 +23,7 @@ from tallystick.cli.wallet_support.output import (
 )
 from tallystick.cli.wallet_support.reference_upload import pay_with_reference
 from tallystick.cli.wallet_support.submission import Sending, send_and_report
+from tallystick.network.proofs.payment_details import uetr_from_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import BodyId, TxDigest
 from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
@@ -30,7 +31,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
 from tallystick.wallet.core.payment_queue import PaymentQueue
 from tallystick.wallet.core.queue_builder import parse_priority
-from tallystick.wallet.core.tx_builder import Terms, uetr_of
+from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import OutcomeUnknown
 from tallystick.wallet.tabular.clock_times import parse_time_of_day, parse_zoned_time
 from tallystick.wallet.tabular.typed_times import DATE, parse_date, parse_duration
@@ -272,7 +273,7 @@ def _build_queue_document(queue: PaymentQueue) -> dict[str, Any]:
     payments = [
         {
             "id": payment.id.hex(),
-            "uetr": uetr_of(payment.id),
+            "uetr": uetr_from_id(payment.id),
             "payer": payment.payer.hex(),
             "payee": payment.payee.hex(),
             "amount": f"{payment.amount:f}",

@@ -29,7 +29,7 @@ from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.network.proofs.aml_findings import DECISIONS, FIRST_CONTROL_RULE
 from tallystick.network.proofs.governance_records import SCORE_MAX
 from tallystick.network.proofs.outcome_checks import moved_amount
-from tallystick.network.proofs.payment_details import ACTION_RESULTS
+from tallystick.network.proofs.payment_details import ACTION_RESULTS, uetr_from_id
 from tallystick.network.proofs.receipts import Receipt, Receipt2
 from tallystick.network.wire.transactions import (
     Change,
@@ -69,7 +69,7 @@ from tallystick.wallet.core.outcomes import (
     RuleFinding,
     Settled,
 )
-from tallystick.wallet.core.tx_builder import Terms, uetr_of
+from tallystick.wallet.core.tx_builder import Terms
 
 EARLIER_ATTEMPT_HINT: Final = (
     "This is the outcome of an earlier attempt; nothing was sent now. An id can be used only "
@@ -91,7 +91,7 @@ def build_outcome_document(outcome: Outcome, terms: Terms) -> dict[str, Any]:
         "reserved": outcome.reserved,
         "account": reference.account.hex(),
         "id": reference.id.hex(),
-        "uetr": uetr_of(reference.id),
+        "uetr": uetr_from_id(reference.id),
         "digest": reference.digest.hex(),
     }
     match outcome:
@@ -153,7 +153,7 @@ def build_payment_document(
     document = {
         "account": transaction.account.hex(),
         "id": transaction.id.hex(),
-        "uetr": uetr_of(transaction.id),
+        "uetr": uetr_from_id(transaction.id),
     }
     if isinstance(transaction, Change | ChangePolicy | ControlTransaction):
         if isinstance(transaction, Change | ChangePolicy):

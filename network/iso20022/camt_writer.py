@@ -171,11 +171,11 @@ def _build_report_account(servicer: Agent, report: Report) -> str:
     return f"{account_xml}{agent_element('Svcr', servicer)}</Acct>"
 
 
-def _build_amount(money: Money, minor: int, tag: str = "Amt") -> str:
+def _build_amount(money: Money, minor: int) -> str:
     """Return an amount element followed by its credit/debit indicator."""
     text = format_amount(abs(minor), money.decimals)
     direction = "DBIT" if minor < 0 else "CRDT"
-    return f'<{tag} Ccy="{money.currency}">{text}</{tag}><CdtDbtInd>{direction}</CdtDbtInd>'
+    return f'<Amt Ccy="{money.currency}">{text}</Amt><CdtDbtInd>{direction}</CdtDbtInd>'
 
 
 def _build_balance(money: Money, balance: Balance) -> str:

@@ -11,7 +11,6 @@ from prometheus_client import (
     CollectorRegistry,
     Counter,
     Histogram,
-    generate_latest,
 )
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
@@ -110,10 +109,6 @@ class Telemetry:
     def on_written(self, commit: GroupCommit) -> None:
         self._batches_written.inc(len(commit.tokens))
         self._syncs.observe(commit.sync_seconds)
-
-    def render_metrics(self) -> bytes:
-        """Return the text of `/metrics`."""
-        return generate_latest(self.registry)
 
     def _counter(self, name: str, documentation: str) -> Counter:
         return Counter(f"tallystick_{name}", documentation, registry=self.registry)

@@ -132,7 +132,7 @@ class RouteTable:
             fields = {"summary": summary, "handler": handler, **self._defaults, **options}
             return_type = get_type_hints(handler)["return"]
             if not issubclass(return_type, web.StreamResponse):
-                fields |= {"response": return_type, "handler": self._send_document_of(handler)}
+                fields |= {"response": return_type, "handler": self._wrap_document_handler(handler)}
             route = self.build_route(method=method, path=path, name=name, scopes=scopes, **fields)
             self._routes.append(route)
             return handler
@@ -147,7 +147,7 @@ class RouteTable:
         """Return the response for a document that a handler has returned."""
         return model_response(document)
 
-    def _send_document_of(self, handler: DocumentHandler) -> Handler:
+    def _wrap_document_handler(self, handler: DocumentHandler) -> Handler:
         async def handle(request: web.Request) -> web.Response:
             return self.encode_document(request, await handler(request))
 

@@ -204,7 +204,7 @@ class Lease:
         values = {"expires_ms": now_ms + int(self._duration_s * 1000), "impairment": impairment}
         if not connection.execute(self._update, values).rowcount:
             if self._held_until_s > -math.inf:
-                return 0.0  # Another process has run the job meanwhile, so ours must start anew.
+                return 0.0  # Another process has run the job meanwhile, so ours must restart.
             expired = select(LEASES.c.name).where(LEASES.c.name == self._name)
             if not (is_sqlite and self._is_first_attempt):
                 is_over = LEASES.c.expires_ms <= now_ms

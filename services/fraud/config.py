@@ -3,14 +3,17 @@
 Unknown fields are errors, and all errors are reported together. Paths are relative to the file.
 """
 
+import asyncio
 import re
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, TypeVar
 
 from tallystick.common.address import find_address_errors
 from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import ExternalKey, KeySource
+from tallystick.network.wire.errors import Refused
 from tallystick.server.config import load_settings
 from tallystick.services.books.app.reader import open_books_reader
 from tallystick.services.books.config import load_config as load_books
@@ -19,6 +22,7 @@ from tallystick.services.fraud.feature_settings import FeatureSettings, parse_th
 from tallystick.services.fraud.history.customers import read_customer_kinds
 
 KEY_BYTES: Final = 33
+T = TypeVar("T")
 _ACCOUNT: Final = re.compile(r"[0-9a-fA-F]{40}")
 _KEY: Final = re.compile(r"0[23][0-9a-fA-F]{64}")
 _PERCENT: Final = re.compile(r"([0-9]{1,3})\s?%")
@@ -157,6 +161,23 @@ def open_books_database(config: FraudConfig) -> Books:
             f"`books` in fraud.toml must be the path of books.toml: {error}"
         ) from None
     return open_books_reader(settings, config.books)
+
+
+def query_books(settings: FraudConfig, query: Callable[[Books], Awaitable[T]]) -> T:
+    """Run `query` on the books database and return its result. Raise `OperationalError` if the
+    database is unavailable.
+    """
+
+    async def run_query() -> T:
+        books = open_books_database(settings)
+        try:
+            return await query(books)
+        except Refused as error:
+            raise OperationalError(error.detail) from None
+        finally:
+            await books.database.close()
+
+    return asyncio.run(run_query())
 
 
 def load_feature_settings(config: FraudConfig, books: Books | None = None) -> FeatureSettings:

@@ -15,7 +15,7 @@ from msgspec import Struct
 from tallystick.services.fraud.evaluation import Rank, rank_by_amount, rank_by_rules
 from tallystick.services.fraud.features import VERSION
 from tallystick.services.fraud.ledger_examples import interleave_examples
-from tallystick.services.fraud.model_card import format_model_card, format_results
+from tallystick.services.fraud.model_card import format_model_card
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.model_store import save_model
 from tallystick.services.fraud.models.training import train_model
@@ -32,17 +32,6 @@ from tallystick.services.fraud.synthetic.dataset import generate_payments
 from tallystick.services.fraud.synthetic.isolated_cases import EvaluationPopulation
 from tallystick.services.fraud.synthetic.varied_towns import generate_varied_payments
 from tallystick.services.fraud.training_examples import Example, build_examples
-
-__all__ = [
-    "EVALUATION_SEED",
-    "DatasetSize",
-    "EvaluationResult",
-    "build_model",
-    "combine_training_data",
-    "evaluate_model",
-    "format_results",
-    "generate_synthetic_examples",
-]
 
 EVALUATION_SEED: Final = 1_000_000
 """The first seed reserved for evaluation. Training uses lower seeds."""

@@ -18,7 +18,8 @@ from urllib.parse import urlencode
 from tallystick.services.books.api.dependencies import build_viewer
 from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.payments.form import TransactionSubmitter
-from tallystick.services.books.web import OidcSignIn, TokenSignIn
+from tallystick.services.books.web.login_methods import TokenSignIn
+from tallystick.services.books.web.oidc_login import OidcSignIn
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import FakeLedger
 

@@ -38,13 +38,13 @@ from tallystick.cli.bank.backup import check_last_backup
 from tallystick.cli.bank.checks import BankChecks
 from tallystick.cli.bootstrap.tokens import load_issuer
 from tallystick.cli.founding.node_process import is_node_running
-from tallystick.cli.fraud.support import query_books
 from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.services.books.backup.sqlite_store import SqliteStore
 from tallystick.services.books.compliance.screening.signed_log import add_signature, list_proposals
 from tallystick.services.books.database.store.backup_status import read_backup_status
 from tallystick.services.fraud.config import load_config as load_fraud_config
+from tallystick.services.fraud.config import query_books
 from tallystick.services.fraud.monitoring.rule_file import parse_rules
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.services.iso.config import load_config as load_gateway_config

@@ -8,11 +8,10 @@ from sqlalchemy import update
 
 from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
-from tallystick.cli.fraud.support import query_books
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.screening.tables import HITS, STOPPED
 from tallystick.services.db.changes import Topic, change_rows
-from tallystick.services.fraud.config import load_config
+from tallystick.services.fraud.config import load_config, query_books
 from tallystick.wallet.core import approvals
 from tallystick.wallet.errors import WalletError
 from tests.production.cases import decide, find_open_hit, hold_back, read_blocked_minor

@@ -21,7 +21,7 @@ from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.web3_route import ETHEREUM
 from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
-from tallystick.services.books.web import TokenSignIn
+from tallystick.services.books.web.login_methods import TokenSignIn
 from tallystick.services.db.connections import open_database
 from tallystick.services.fraud import http as fraud
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress

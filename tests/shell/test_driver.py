@@ -7,6 +7,7 @@ import json
 from pathlib import Path
 
 import pytest
+from prometheus_client import generate_latest
 
 from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.network.wire.errors import Refused
@@ -458,6 +459,6 @@ def test_final_block_outcomes_update_metrics(tmp_path: Path) -> None:
         shell.driver.on_frame(A, b"b")
 
     run_until_complete(scenario(), shell.loop)
-    text = shell.telemetry.render_metrics().decode()
+    text = generate_latest(shell.telemetry.registry).decode()
     assert "tallystick_settled_total 3.0" in text
     assert 'tallystick_rejected_total{reason="INSUFFICIENT_FUNDS"} 2.0' in text

@@ -61,7 +61,6 @@ id_from_uetr = raises_sdk_errors(payment_details.id_from_uetr)
 id_from_reference = raises_sdk_errors(payment_details.id_from_reference)
 parse_id = raises_sdk_errors(payment_details.parse_id)
 parse_account = raises_sdk_errors(payment_details.parse_account)
-uetr_of = payment_details.uetr_from_id
 
 
 @dataclass(frozen=True, slots=True)

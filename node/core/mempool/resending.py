@@ -67,7 +67,7 @@ def select_for_resend(
             break
         size += 0 if pending.number in selected else len(pending.body.raw)
         selected[pending.number] = pending
-    first_omitted = {each.bank: each.number for each in by_age[::-1] if each.number not in selected}
+    first_omitted = {item.bank: item.number for item in by_age[::-1] if item.number not in selected}
     return list(selected.values()), ResendCoverage(up_to, first_omitted)
 
 

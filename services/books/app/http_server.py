@@ -63,7 +63,8 @@ from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, AccountKeys
 from tallystick.services.books.people.settlement_lookup import SettlementAccountReader
-from tallystick.services.books.web import OidcSignIn, TokenSignIn
+from tallystick.services.books.web.login_methods import TokenSignIn
+from tallystick.services.books.web.oidc_login import OidcSignIn
 from tallystick.services.db.connections import Database, write_when_reachable
 from tallystick.services.personal_data.vault import Vault, open_vault
 from tallystick.wallet.client import Wallet

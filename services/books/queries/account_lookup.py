@@ -10,9 +10,9 @@ from typing import Final
 
 from sqlalchemy import select
 
-from tallystick.contracts.aml import Window, compute_headroom
 from tallystick.contracts.aml.active_limits import group_limits
-from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS, hours_since_epoch
+from tallystick.contracts.aml.headroom import compute_headroom
+from tallystick.contracts.aml.rolling_window import BUCKET_MS, BUCKETS, Window, hours_since_epoch
 from tallystick.contracts.aml.rules.rolling_total import R04
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.wire.bounds import AMOUNT_MINOR_MAX

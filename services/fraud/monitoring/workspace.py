@@ -1,20 +1,16 @@
 """Connects the `fraud rules` commands with fraud.toml, the rule stores and the books database."""
 
-import asyncio
-from collections.abc import Awaitable, Callable
 from functools import cached_property
 from pathlib import Path
-from typing import TypeVar
 
 from sqlalchemy import select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.bank_directory import Banks
-from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import asset_decimals
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.fraud.config import FraudConfig, load_feature_settings, open_books_database
+from tallystick.services.fraud.config import FraudConfig, load_feature_settings, query_books
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.history.cells import parse_bank
 from tallystick.services.fraud.history.reader import HistoryOptions, read_history
@@ -30,8 +26,6 @@ from tallystick.services.fraud.monitoring.rule_store import (
 from tallystick.services.fraud.monitoring.rules import RuleSet
 from tallystick.services.fraud.monitoring.starter_rules import render_starter_rules
 
-T = TypeVar("T")
-
 
 class Workspace:
     """An officer's view of one fraud.toml. Methods may raise `OperationalError` or `OSError`."""
@@ -40,7 +34,7 @@ class Workspace:
         self.account_names: dict[bytes, str] = {}
         """Each account's identifier as the replayed history file spells it."""
         self.config = config
-        self._genesis = None if config.books is None else self._run_query(_get_genesis)
+        self._genesis = None if config.books is None else query_books(self.config, _get_genesis)
         self._decimals = {} if self._genesis is None else genesis_decimals(self._genesis)
 
     @cached_property
@@ -51,7 +45,9 @@ class Workspace:
             return load_feature_settings(self.config, books)
 
         return (
-            load_feature_settings(self.config) if self._genesis is None else self._run_query(read)
+            load_feature_settings(self.config)
+            if self._genesis is None
+            else query_books(self.config, read)
         )
 
     def build_starter_file(self, bank: int, code: str, legal_threshold: str) -> bytes:
@@ -116,7 +112,7 @@ class Workspace:
         if self._genesis is None:
             raise OperationalError("specify --history FILE, or set `books` in fraud.toml")
         settings = self.settings
-        self._run_query(lambda books: replay_ledger(backtest, books, settings))
+        query_books(self.config, lambda books: replay_ledger(backtest, books, settings))
 
     def replay_file(
         self, backtest: Backtest, path: Path, options: HistoryOptions, own_bank: str
@@ -132,28 +128,18 @@ class Workspace:
         if self._genesis is None:
             return
         if draft.bank not in Banks.of(self._genesis):
-            check_bank_exists(draft.bank, self._run_query(Books.load_banks))
+            check_bank_exists(draft.bank, query_books(self.config, Books.load_banks))
         known_assets = set(self._decimals)
         if any(draft_rule.scope.assets - known_assets for draft_rule in draft.rules):
-            known_assets |= self._run_query(lambda books: books.run_query(_fetch_asset_codes))
+            known_assets |= query_books(
+                self.config, lambda books: books.run_query(_fetch_asset_codes)
+            )
         for rule in draft.rules:
             if unknown_assets := rule.scope.assets - known_assets:
                 raise OperationalError(
                     f"rule {rule.name}: the network has no asset {min(unknown_assets)}; "
                     f"its assets are {', '.join(sorted(known_assets))}"
                 )
-
-    def _run_query(self, query: Callable[[Books], Awaitable[T]]) -> T:
-        async def run() -> T:
-            books = open_books_database(self.config)
-            try:
-                return await query(books)
-            except Refused as error:
-                raise OperationalError(error.detail) from None
-            finally:
-                await books.database.close()
-
-        return asyncio.run(run())
 
 
 async def _get_genesis(books: Books) -> Genesis:

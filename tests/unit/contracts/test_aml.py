@@ -4,15 +4,11 @@ missing limits and the findings in receipts.
 
 import pytest
 
-from tallystick.contracts.aml import (
-    Limits,
-    RuleOutcome,
-    active_rules,
-    compute_headroom,
-    explain_finding,
-)
-from tallystick.contracts.aml.active_limits import encode_genesis_rules
+from tallystick.contracts.aml.active_limits import Limits, active_rules, encode_genesis_rules
 from tallystick.contracts.aml.evaluation import evaluate
+from tallystick.contracts.aml.explanations import explain_finding
+from tallystick.contracts.aml.headroom import compute_headroom
+from tallystick.contracts.aml.rule_outcome import RuleOutcome
 from tallystick.contracts.aml.rules.per_payment import PaymentCap
 from tallystick.contracts.aml.rules.rolling_total import RollingTotal
 from tallystick.network.proofs.governance_records import GENESIS_LIMITS, GenesisLimit, GenesisLimits

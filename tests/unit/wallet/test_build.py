@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from tallystick.network.proofs.payment_details import uetr_from_id
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -196,9 +197,9 @@ UETR = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
 def test_uetr_round_trips_through_id() -> None:
     id_ = tx_builder.id_from_uetr(UETR)
     assert id_ == bytes(16) + bytes.fromhex(UETR.replace("-", ""))
-    assert tx_builder.uetr_of(id_) == UETR
+    assert uetr_from_id(id_) == UETR
     assert tx_builder.parse_id(UETR.upper()) == id_
-    assert tx_builder.uetr_of(ID) is None
+    assert uetr_from_id(ID) is None
 
 
 @pytest.mark.parametrize(

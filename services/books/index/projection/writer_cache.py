@@ -102,7 +102,7 @@ class WriterCache:
             self.accounts.clear()
         columns = self.tables.accounts.c
         missing_ids = [account_id for account_id in account_ids if account_id not in self.accounts]
-        for batch in _iter_batches(missing_ids):
+        for batch in iter_lookup_batches(missing_ids):
             query = select(columns.account, columns.number, columns.participant)
             for account, number, participant in connection.execute(
                 query.where(columns.account.in_(batch))
@@ -117,7 +117,7 @@ class WriterCache:
             self.codes = dict(self.existing_assets)
         columns = self.tables.assets.c
         missing_codes = [code for code in asset_codes if code not in self.codes]
-        for batch in _iter_batches(missing_codes):
+        for batch in iter_lookup_batches(missing_codes):
             query = select(columns.code, columns.number).where(columns.code.in_(batch))
             for code, number in connection.execute(query):
                 self.codes[code] = number
@@ -127,7 +127,7 @@ class WriterCache:
         if len(self.running_totals) > CACHED_MAX:
             self.running_totals.clear()
         missing_pairs = [pair for pair in pairs if pair not in self.running_totals]
-        for batch in _iter_batches(missing_pairs):
+        for batch in iter_lookup_batches(missing_pairs):
             rows = connection.execute(_select_last_entries(self.tables, batch))
             for account, asset, number, balance_minor, outflow_low, outflow_high in rows:
                 if number is None:
@@ -135,11 +135,6 @@ class WriterCache:
                 else:
                     outflow_minor = outflow_low + (outflow_high << 63)
                     self.running_totals[account, asset] = number, balance_minor, outflow_minor
-
-
-def _iter_batches(items: list[Any]) -> Iterable[list[Any]]:
-    for start in range(0, len(items), LOOKUP_BATCH):
-        yield items[start : start + LOOKUP_BATCH]
 
 
 def _select_last_entries(tables: Tables, pairs: Sequence[tuple[int, int]]) -> Any:

@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 import structlog
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
-from prometheus_client import CollectorRegistry, ProcessCollector
+from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from structlog.testing import capture_logs
 
 from tallystick.common.background_tasks import start_background_task
@@ -277,7 +277,7 @@ def test_watched_metric_is_read_at_scrape_time() -> None:
     telemetry.watch("height_seen", "Height.", lambda: height)
     telemetry.watch("garbage", "By peer.", lambda: {"1": 2.0}, label="peer", kind="counter")
     height = 4
-    text = telemetry.render_metrics().decode()
+    text = generate_latest(telemetry.registry).decode()
     assert "tallystick_height_seen 4.0" in text
     assert 'tallystick_garbage_total{peer="1"} 2.0' in text
     assert "process_cpu_seconds_total" in text

@@ -11,7 +11,6 @@ from typer.testing import CliRunner
 from tallystick.cli.fraud.commands import fraud_app
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.db.connections import open_database
-from tallystick.services.fraud.monitoring import workspace
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books
 from tests.unit.services.fraud.rule_files import build_rule_file
@@ -149,7 +148,8 @@ def test_backtest_validates_draft_and_uses_ledger(monkeypatch):
 
     asyncio.run(fill_books())
     monkeypatch.setattr(
-        workspace, "open_books_database", lambda _: Books(open_database(url), fake_ledger.genesis)
+        "tallystick.services.fraud.config.open_books_database",
+        lambda _: Books(open_database(url), fake_ledger.genesis),
     )
     Path("customers.csv").write_text(f"account,kind\n{alice.account.hex()},person\n")
     Path("fraud.toml").write_text('books = "books.toml"\ncustomers = "customers.csv"')

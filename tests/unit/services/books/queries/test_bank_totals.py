@@ -5,8 +5,8 @@ from functools import cache
 
 import pytest
 
-from tallystick.contracts.aml import active_rules, compute_headroom
-from tallystick.contracts.aml.active_limits import encode_genesis_rules
+from tallystick.contracts.aml.active_limits import active_rules, encode_genesis_rules
+from tallystick.contracts.aml.headroom import compute_headroom
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
