@@ -55,6 +55,7 @@ from localnet.network import ScriptError
 from localnet.process_usage import read_memory_mb
 from localnet.production import OPERATORS
 from servers.collector import run_collector
+from tallystick.server.process.supervisor import tune_garbage_collector
 
 T = TypeVar("T")
 
@@ -92,9 +93,10 @@ async def send_at_rate(
 async def measure_overload(hubs: PaymentHubs, capacity: float, seconds: float) -> dict[str, float]:
     """Offer several times `capacity`. Return the share refused, and the rate ÷ `capacity`."""
     hubs.prepare_messages(int(OVERLOAD * capacity * seconds) + 1)
-    started_s = time.monotonic()
-    results = await send_at_rate(hubs.offer, OVERLOAD * capacity, seconds)
-    per_s = sum(results) / (time.monotonic() - started_s)
+    async with hubs.open_overload_pool() as pool:
+        started_s = time.monotonic()
+        results = await send_at_rate(partial(hubs.offer, pool), OVERLOAD * capacity, seconds)
+        per_s = sum(results) / (time.monotonic() - started_s)
     return {"refused": round(1 - fmean(results), 2), "ratio": round(per_s / capacity, 2)}
 
 
@@ -215,6 +217,7 @@ def measure_banks(folder: Path, options: argparse.Namespace) -> dict[str, Any]:
     run_banks = run_production_banks if options.production else run_minimal_banks
     with run_banks(folder, options) as banks:
         opening_minor = banks.fetch_payee_balance_minor()
+        tune_garbage_collector()  # a collection of the list's index would stall both hubs
         result, sent = uvloop.run(drive_hubs(banks, options))
         if (credited := banks.fetch_payee_balance_minor() - opening_minor) != sent * AMOUNT_MINOR:
             raise ScriptError(f"{sent} payments of {AMOUNT_MINOR} cents credited {credited} cents")

@@ -5,15 +5,17 @@ import re
 import time
 import uuid
 from collections import deque
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import ExitStack, asynccontextmanager, suppress
 from datetime import UTC, datetime
+from functools import cache
 from itertools import chain, cycle, islice
 from pathlib import Path
 from typing import NamedTuple
 
 import aiohttp
 
+from benches.http_load import HttpConnection
 from benches.iso import build_transfer_xml, is_settled, take_files
 from localnet.gateway import hand_in
 from localnet.network import ScriptError
@@ -32,6 +34,8 @@ INSTANT = "instant"
 """The channel of instant payments, which are posted over HTTPS."""
 ANSWERS_MAX = 200
 """Answers in one pacs.002, which must stay small enough for the gateway's instant lane."""
+OVERLOAD_CONNECTIONS = 800
+"""More than a gateway serves for one client at a time, and fewer than it keeps open."""
 _UETR = re.compile(rb"UETR>([0-9a-f-]{36})<")
 
 
@@ -46,6 +50,13 @@ class GatewayAddress(NamedTuple):
     @property
     def url(self) -> str:
         return f"https://127.0.0.1:{self.port}"
+
+    def build_request(self, route: str, body: bytes = b"") -> bytes:
+        head = f"{route} HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Bearer {self.token}\r\n"
+        return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body
+
+
+ConnectionPool = asyncio.LifoQueue[tuple[GatewayAddress, HttpConnection]]
 
 
 def open_session(gateway: GatewayAddress) -> aiohttp.ClientSession:
@@ -154,10 +165,31 @@ class PaymentHubs:
         await files[MESSAGE]
         return 1_000 * (time.monotonic() - started_s)
 
-    async def offer(self) -> bool:
+    @asynccontextmanager
+    async def open_overload_pool(self) -> AsyncIterator[ConnectionPool]:
+        """Open raw connections. With aiohttp, a refusal would cost the hub more CPU time than the
+        gateway, on the same cores.
+        """
+        loop, pool = asyncio.get_running_loop(), ConnectionPool()
+        create_context = cache(pinned_tls_context)
+        with ExitStack() as stack:
+            for gateway in islice(self._payers, OVERLOAD_CONNECTIONS):
+                context = create_context(gateway.certificate)
+                transport, connection = await loop.create_connection(
+                    HttpConnection, "127.0.0.1", gateway.port, ssl=context
+                )
+                stack.callback(transport.close)
+                # At its limit, a gateway closes unauthenticated connections first.
+                await connection.send(gateway.build_request("GET /v1/iso20022/none"))
+                pool.put_nowait((gateway, connection))
+            yield pool
+
+    async def offer(self, pool: ConnectionPool) -> bool:
         """Post a payment, and wait until it is complete. Return False if it is refused with 429."""
         message, uetr, files = self._prepare_payment()
-        status, content = await self._post(f"{next(self._payers).url}/v1/iso20022", message)
+        gateway, connection = await pool.get()
+        status, content = await connection.send(gateway.build_request("POST /v1/iso20022", message))
+        pool.put_nowait((gateway, connection))
         if status == 429:
             self.sent -= 1
             for kind in files:
