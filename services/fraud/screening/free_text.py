@@ -17,6 +17,7 @@ from tallystick.services.fraud.screening.name_index import is_nickname
 from tallystick.services.fraud.screening.normalization import (
     CHARACTERS_MAX,
     Word,
+    list_written_words,
     normalize_name,
     phonetic_key,
 )
@@ -24,8 +25,11 @@ from tallystick.services.fraud.screening.vocabulary import LEGAL_FORMS, NUMBERS,
 
 PHRASE_WORDS_MAX: Final = 20
 SINGLE_WORD_LETTERS_MIN: Final = 5
-"""A name of one word is found only if it is an organization's, is spelled exactly, and has this
-many letters. Shorter acronyms, and the names of vessels, are too often ordinary words."""
+"""A name of one word is found alone only if it is an organization's, is spelled exactly, and has
+this many letters. Shorter acronyms, and the names of people and vessels, are too often ordinary
+words, so they need a qualifier (`_list_spellings`)."""
+_QUALIFIERS: Final = (LEGAL_FORMS | TITLES | {"al", "ibn"}) - {"ab", "ao", "private", "limited"}
+_VESSEL_PREFIXES: Final = "mv", "m v", "m t"
 _INSIGNIFICANT_WORDS: Final = PARTICLES | LEGAL_FORMS | TITLES
 _BIC11: Final = 11
 _WORD: Final = re.compile(r"[^\W_]+(?:['’][^\W_]+)*")
@@ -54,6 +58,8 @@ class PhraseFinder:
         self._whole_names: set[frozenset[str]] = set()
         """The words of each name of a person or organization. Vessels are named after places."""
         self._single_words: set[str] = set()
+        self._spellings: dict[frozenset[str], dict[str, str]] = {}
+        """The names with one significant word, by its phonetic key and then by spelling."""
         self._identifiers: set[str] = set()
         for entry in entries:
             self._identifiers.update(entry.identifiers)
@@ -74,14 +80,21 @@ class PhraseFinder:
                 keys_by_word.append(keys)
         phrases = []
         covered_until = 0
+        spellings: dict[str, str] = {}
         for start, word in enumerate(words):
             following_keys = keys_by_word[start : start + PHRASE_WORDS_MAX]
             end = start + max(finder._longest_phrase_length(following_keys) for finder in finders)
             if end > max(start, covered_until):
                 phrases.append(text[word.start() : words[end - 1].end()])
                 covered_until = end
-            if any(finder._is_listed_word(word.group().upper()) for finder in finders):
-                phrases.append(word.group())
+            for finder in finders:
+                if finder._is_listed_word(word.group().upper()):
+                    phrases.append(word.group())
+                elif following_keys[0] in finder._spellings:
+                    spellings |= finder._spellings[following_keys[0]]
+        if spellings:
+            written = _spell(text)
+            phrases += [name for spelling, name in spellings.items() if spelling in written]
         return list(dict.fromkeys(phrases))
 
     def find_whole_names(self, fields: str, *others: "PhraseFinder") -> list[str]:
@@ -96,6 +109,9 @@ class PhraseFinder:
         for text in filter(_TWO_WORDS.search, fields.split("\0")):
             for phrase in self.find_phrases(text, *others):
                 words = [word.text for word in _list_significant_words(phrase)]
+                if len(set(words)) == 1 and " " in (spelling := _spell(phrase)).strip():
+                    line_texts = filter(None, _LINE_BREAK.split(text))
+                    phrases += [phrase] if spelling in map(_spell, line_texts) else []
                 spans = combinations(range(len(words) + 1), 2)
                 runs = {frozenset(words[start:end]) for start, end in spans}
                 lines = map(_list_significant_words, filter(None, _LINE_BREAK.split(text)))
@@ -121,12 +137,14 @@ class PhraseFinder:
             for key in keys:
                 self._names_by_key[key].add(len(self._required_counts))
             self._required_counts.append(required)
-        elif entry.kind == "organization":
-            normalized = normalize_name(name)
-            words = normalized.words
-            is_long_word = len(words) == 1 and len(words[0].text) >= SINGLE_WORD_LETTERS_MIN
-            if is_long_word and not is_nickname(entry, name, normalized):
-                self._single_words.add(words[0].text.upper())
+        elif significant:
+            normalized, word = normalize_name(name), significant[0].text
+            is_long = len(normalized.words) == 1 and len(word) >= SINGLE_WORD_LETTERS_MIN
+            is_distinctive = is_long and entry.kind == "organization"
+            if is_distinctive and not is_nickname(entry, name, normalized):
+                self._single_words.add(word.upper())
+            for spelling in _list_spellings(name, word, entry):
+                self._spellings.setdefault(frozenset(keys), {}).setdefault(_spell(spelling), name)
 
     def _longest_phrase_length(self, keys_by_word: Sequence[frozenset[str]]) -> int:
         """Return the length of the longest phrase that starts at the first word, or 0."""
@@ -148,6 +166,22 @@ class PhraseFinder:
             ):
                 length = word_count
         return length
+
+
+def _list_spellings(name: str, word: str, entry: ListEntry) -> list[str]:
+    """Return the phrases in which a name's only significant `word` is no ordinary word."""
+    if entry.kind == "vessel":
+        return [f"{prefix} {name}" for prefix in _VESSEL_PREFIXES]
+    others = [other for other in list_written_words(name) if other != word]
+    initials = [other for other in others if len(other) == 1]
+    if len(word) < 3 or (len(initials) < 2 and _QUALIFIERS.isdisjoint(others)):
+        return []
+    family, _, given = name.partition(",")
+    return [name, f"{given} {family}"] if entry.kind == "person" else [name]
+
+
+def _spell(text: str) -> str:
+    return f" {' '.join(list_written_words(text))} "
 
 
 def _significant_phonetic_keys(text: str) -> frozenset[str]:

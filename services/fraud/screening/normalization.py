@@ -109,6 +109,11 @@ def normalize_name(text: str, word_parser: Callable[[str], Word] = parse_word) -
     )
 
 
+def list_written_words(text: str) -> list[str]:
+    """Return the romanized words of a text in order, including titles and legal forms."""
+    return _clean_text(text).replace(_COMMA, " ").replace(_BREAK, " ").split()
+
+
 def _clean_text(text: str) -> str:
     """Return the romanized words, commas and breaks of a name, separated by single spaces."""
     folded = unicodedata.normalize("NFKD", text).casefold()

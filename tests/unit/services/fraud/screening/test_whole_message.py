@@ -40,6 +40,9 @@ ENTRIES = (
     ),
     ListEntry("3", "organization", "Business Centre LLC", aliases=("San Mateo", "Meadow")),
     ListEntry("4", "vessel", "HARVEST", aliases=("PARK LANE",)),
+    ListEntry("5", "organization", "AL-QORVA", aliases=("THE BASE", "CONE S.A.", "B-FINANCE")),
+    ListEntry("6", "organization", "T.Q.G. ENGINEERING", aliases=("OOO BALVEK",)),
+    ListEntry("7", "person", "TREVAK, Mullah"),
 )
 EMBARGOES = {"KP": build_embargo_match(ListEntry("KP", "other", "KP"))}
 INDEX = IndexedList(NameIndex({"test": ENTRIES}), PhraseFinder(ENTRIES), EMBARGOES)
@@ -99,6 +102,15 @@ def test_listed_value_is_a_hit_in_every_field():
         ("Cdtr/PstlAdr/StrtNm", "Park Lane", False),
         ("Cdtr/PstlAdr/TwnNm", "San Mateo", False),
         ("CdtrAcct/Nm", "Harvest", False),
+        ("Ustrd", "gift to al Qor'va, March", True),
+        ("Ustrd", "goods of Cone SA", True),
+        ("Ustrd", "for T.Q.G. Engineering", True),
+        ("Ustrd", "для ООО «Балвек»", True),
+        ("Ustrd", "for Mullah Trevak", True),
+        ("Ustrd", "bunkers M/V Harvest", True),
+        ("Cdtr/PstlAdr/AdrLine", "c/o Al Qorva, 4 Quay Road", True),
+        ("Cdtr/PstlAdr/AdrLine", "4 Al Qorva Road", False),
+        ("Ustrd", "the base fee, cone sale, plan B finance, engineering, Trevak, Méadow", False),
     ],
 )
 def test_names_are_hits_and_ordinary_words_are_not(path, text, is_expected):
