@@ -152,6 +152,15 @@ def mod_97(text: str) -> int:
     return int("".join(str(int(letter, 36)) for letter in text)) % 97
 
 
+def list_possible_ibans(bban: str) -> list[str]:
+    """Return the IBAN that a compact account number has in each country whose format it fits."""
+    return [
+        f"{country}{98 - mod_97(f'{bban}{country}00'):02}{bban}"
+        for country, length in _IBAN_LENGTHS.items()
+        if length == len(bban) + 4 and _IBAN_PATTERNS[country].fullmatch(bban)
+    ]
+
+
 def find_bic_error(text: str) -> str | None:
     """Check the country code of a syntactically valid BIC, and return an error text or None."""
     if text[4:6] not in COUNTRIES:

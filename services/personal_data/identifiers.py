@@ -9,10 +9,11 @@ Different spellings of the same identifier give the same text:
 """
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 from unicodedata import normalize
 
+from tallystick.network.iso20022.identifier_codes import list_possible_ibans
 from tallystick.network.wire.text_checks import plain
 
 NAME: Final = "name:"
@@ -28,7 +29,7 @@ destroys its key.
 HEAD_OFFICE: Final = "X" * 3
 """The branch code of an 11-character BIC that denotes the head office."""
 _FOLDED_MAX: Final = 280
-_NUMBER_PREFIX: Final = re.compile(r"^(?:iban:.{4}|number:.*/)")
+_ACCOUNT_PARTS: Final = re.compile(r"(?:iban:.{4}|number:(?:([A-Z]{6}..)...|(.*))/)(.+)")
 
 
 def ledger_account_identifier(account: bytes) -> str:
@@ -48,17 +49,31 @@ def account_number_identifier(bic: str, number: str) -> str:
     return f"number:{bank.removesuffix(HEAD_OFFICE) if len(bank) == 11 else bank}/{_alphanumeric_upper(number)}"
 
 
-def iter_bban_pairs(marks: Collection[str], others: Collection[str]) -> Iterator[tuple[str, str]]:
-    """Yield each pair from the two collections that is an IBAN and its BBAN, in either order.
+def split_account(mark: str) -> tuple[str, str]:
+    """Return an identifier's bank without a branch, and its account number or BBAN, or else ""."""
+    parts = _ACCOUNT_PARTS.fullmatch(mark)
+    return (parts[1] or parts[2] or "", parts[3]) if parts else ("", "")
 
-    A BBAN includes its bank's code, so the bank that an account number comes with is ignored.
+
+def list_iban_identifiers(mark: str) -> list[str]:
+    """Return the identifiers of the IBANs that have an account number as their BBAN."""
+    ibans = list_possible_ibans(split_account(mark)[1]) if mark.startswith(NUMBER_MARK) else ()
+    return list(map(iban_identifier, ibans))
+
+
+def iter_same_accounts(marks: Iterable[str], others: Iterable[str]) -> Iterator[tuple[str, str]]:
+    """Yield each pair from the two collections that a freeze must treat as one account: equal
+    identifiers, an IBAN and its BBAN, or equal numbers that are not at different banks.
     """
-    by_number: dict[str, list[str]] = {}
+    by_number: dict[str, list[tuple[str, str]]] = {}
     for other in others:
-        by_number.setdefault(_NUMBER_PREFIX.sub("", other), []).append(other)
+        bank, number = split_account(other)
+        by_number.setdefault(number or other, []).append((bank, other))
     for mark in marks:
-        for other in by_number.get(_NUMBER_PREFIX.sub("", mark), ()):
-            if mark.startswith(NUMBER_MARK) != other.startswith(NUMBER_MARK):
+        bank, number = split_account(mark)
+        for other_bank, other in by_number.get(number or mark, ()):
+            has_number = mark.startswith(NUMBER_MARK) or other.startswith(NUMBER_MARK)
+            if mark == other or (has_number and len({bank, other_bank} - {""}) < 2):
                 yield mark, other
 
 

@@ -124,14 +124,6 @@ _OWNERS: Final = (
     .outerjoin(NAMES, NAMES.c.person == PEOPLE.c.id)
     .where(MARKS.c.token.in_(KEY_LIST))
 )
-_LINKED: Final = PEOPLE.alias("linked")
-LINKED_IDENTIFIERS: Final = (
-    select(PEOPLE.c.id, _LINKED.c.id, MARKS.c.sealed)
-    .join_from(PEOPLE, _LINKED, _LINKED.c.one == PEOPLE.c.one)
-    .outerjoin(MARKS, MARKS.c.person == _LINKED.c.id)
-    .where(PEOPLE.c.id.in_(KEY_LIST))
-)
-"""Pairs each given id with all ids of its person, and their encrypted identifiers."""
 
 
 class Owner(NamedTuple):

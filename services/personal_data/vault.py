@@ -27,9 +27,9 @@ from sqlalchemy import Connection, delete, func, insert, select, update
 
 from tallystick.common.errors import OperationalError, invariant
 from tallystick.services.personal_data import person_keys as persons
+from tallystick.services.personal_data.account_links import LinkedIds, read_linked_ids
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import (
-    ACCOUNT,
     NAME,
     USER,
     identifiers_for_query,
@@ -261,13 +261,9 @@ class Vault:
 
     def list_own_identifiers(self, person: bytes) -> list[str]:
         """Return the identifiers of exactly this id, without those of the person's other ids."""
-        return list(self.find_identifiers([person]))
-
-    def find_identifiers(self, ids: Collection[bytes]) -> dict[str, bytes]:
-        """Return the unique identifiers of exactly these ids, each with its id."""
-        cipher = self.cipher_for_identifiers
+        cipher, ids = self.cipher_for_identifiers, [person]
         pairs = self.keys.read(lambda keys: persons.fetch_identifiers_by_person(keys, cipher, ids))
-        return {identifier: id_ for id_, identifier in pairs}
+        return [identifier for _, identifier in pairs]
 
     def find_own_ids(self, marks: Iterable[str]) -> list[bytes]:
         """Return the id of each of these unique identifiers that is known, in order."""
@@ -275,20 +271,10 @@ class Vault:
         owners = self.keys.read(lambda keys: persons.find_owners(keys, cipher, mark_sets))
         return [owner.id for owner in owners if owner]
 
-    def find_linked_ids(self, people: Collection[bytes]) -> dict[bytes, set[bytes]]:
-        """Return all ids and ledger accounts of each of these people, by the given id."""
-        cipher, query = self.cipher_for_identifiers, persons.LINKED_IDENTIFIERS
-
-        def read(connection: Connection) -> dict[bytes, set[bytes]]:
-            linked = {person: {person} for person in people}
-            for batch in persons.batched(people):
-                for person, id_, sealed in connection.execute(query, {"keys": batch}).all():
-                    linked[person].add(id_)
-                    if sealed is not None and (mark := cipher.decrypt(sealed)).startswith(ACCOUNT):
-                        linked[person].add(bytes.fromhex(mark.removeprefix(ACCOUNT)))
-            return linked
-
-        return self.keys.read(read)
+    def find_linked_ids(self, keys: Collection[bytes | str]) -> LinkedIds:
+        """Return the ids and ledger accounts behind each person id or account identifier."""
+        cipher = self.cipher_for_identifiers
+        return self.keys.read(lambda connection: read_linked_ids(connection, cipher, keys))
 
     def get_user_names(self, people: Collection[PersonId]) -> dict[bytes, str]:
         """Return the user name (the subject of their access token) for each of these person ids,

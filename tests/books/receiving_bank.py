@@ -22,10 +22,12 @@ from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.ordered_returns import OrderedReturns
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
+from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.message_lookup import StoredMessages
 from tallystick.services.iso.screening.delivery_gate import InboundMessage
+from tallystick.services.iso.screening.returned_parties import read_originals
 from tallystick.services.iso.screening.screener import start_screening
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Side, State
@@ -91,12 +93,13 @@ class ReceivingBank:
         intake = Intake(self.database, self.vault, clock, UTC)
         self.returns = OrderedReturns(self.reporter, self.vault, intake, lambda: None, clock)
 
-    def announce(self, debtor: str, payee: AccountHolder | None = None) -> Incoming:
+    def announce(self, debtor: str, payee: AccountHolder | None = None, edit=str) -> Incoming:
         """Receive the message of a payment that has not been submitted yet."""
         payee, uetr, salt = payee or self.account, str(uuid.uuid4()), urandom(32)
         text = sample_document().replace(UETR, uetr).replace("Müller &amp; Söhne", debtor)
-        text = text.replace('"EUR">1250.75', '"USD">12.50')
+        text = edit(text).replace('"EUR">1250.75', '"USD">12.50')
         message = parse_single_message(text.replace("DE89370400440532013000", _new_iban()))
+        uetr = get_uetr(message)
         id_, until_ms = derive_payment_id(message.name, uetr), self.ledger.now_ms + 600_000
         root = message_root(salt, message.content_hash)
         announced = AnnouncedPayment(
@@ -125,7 +128,11 @@ class ReceivingBank:
     def store_message(self, message: NewMessage) -> None:
         (row,) = interbank_store.encrypt_messages(self.vault, [message], {})
         self.run(self.database.write_durably(interbank_store.insert_rows, [row]))
-        requests = self.screening.gate.build_requests([InboundMessage(row, message.message)])
+        source = self.harness.vault, row.key.bank, [message.message]
+        originals = self.harness.run(self.harness.books.run_query(read_originals, *source))
+        requests = self.screening.gate.build_requests(
+            [InboundMessage(row, message.message)], originals
+        )
         self.run(self.database.write(add_requests, self.vault, list(requests.values())))
 
     def receive(self, debtor: str, payee: AccountHolder | None = None) -> Incoming:

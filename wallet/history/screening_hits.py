@@ -404,6 +404,13 @@ def _error_from_response(response: HttpAnswer) -> WalletError:
     return error
 
 
+def _merge_roles(alerts: list[_Alert]) -> tuple[HitFact, ...]:
+    """Return the facts of a hit's first alert, with the party's roles in all of them."""
+    roles = ", ".join(fact.value for item in alerts for fact in item.facts if fact.label == "Role")
+    merged = HitFact("Role", ", ".join(dict.fromkeys(roles.split(", "))))
+    return tuple(merged if fact.label == "Role" else fact for fact in alerts[0].facts)
+
+
 def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:
     """Group a case's sanctions alerts by hit, omitting erased hits."""
     groups: dict[tuple[str, HitState], list[_Alert]] = {}
@@ -432,7 +439,7 @@ def _group_alerts_by_hit(case: _Case) -> list[ScreeningHit]:
                 deadline_ms=case.deadline_ms,
                 account=first_alert.account,
                 reasons=first_alert.reasons,
-                facts=first_alert.facts,
+                facts=_merge_roles(alerts),
                 alerts=alert_ids,
                 decisions=decisions,
                 first_approver=detail.first_approver,

@@ -5,17 +5,18 @@ A bank's root account or settlement account serves many people, so it identifies
 directory entries apply to a payment only if its message names their IBAN or account number.
 """
 
-import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, func, select
 
+from tallystick.services.books.compliance.cases.freezes import read_credit_freezes
 from tallystick.services.books.compliance.screening.hits import (
     ANY_ACCOUNT,
     BlockedPayment,
+    Hit,
     ScreenedParty,
     list_uncleared_hits,
 )
@@ -25,16 +26,26 @@ from tallystick.services.books.compliance.screening.requests import (
     load_requests,
     outgoing_request_key,
 )
+from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.fraud.screening.account_holders import AccountHolders
 from tallystick.services.personal_data import payee_directory
-from tallystick.services.personal_data.identifiers import iter_bban_pairs, ledger_account_identifier
+from tallystick.services.personal_data.account_links import LinkedIds
+from tallystick.services.personal_data.identifiers import (
+    NUMBER_MARK,
+    iter_same_accounts,
+    ledger_account_identifier,
+)
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 CUSTOMER: Final = "customer"
 """The role of a directory entry whose account is at the bank itself."""
+RESTRICTED: Final = "restricted customer"
+"""The role of a party whose ledger account may not be credited, in a payment to a shared one."""
+_ACCOUNT_MARKS: Final = "iban:", NUMBER_MARK
 KNOWN_CLEAR: Final = "known clear"
 """The role of a nameless party that stands for a directory entry which needs no matching."""
 
@@ -103,45 +114,65 @@ def read_payment_parties(
         account for payment in payments for account in (payment.payer, *payment.counterparties)
     }
     accounts -= {account for account, holder in holders.load(accounts).items() if holder.is_shared}
-    identifiers = {
-        party.mark for group in request_parties.values() for party in group if party.mark
-    }
+    marks_by_key = {key: _list_marks(group) for key, group in request_parties.items()}
+    identifiers = {mark for group in marks_by_key.values() for mark in group}
     identifiers.update(map(ledger_account_identifier, accounts))
     parties_by_identifier = _find_directory_parties(
         snapshot, vault, bank, identifiers, holders, reuse or EntryReuse({})
     )
     # Removing or renaming a directory entry must not lift a hit that nobody has cleared.
-    frozen: dict[str, ScreenedParty] = {}
+    freezes = []
     for hit in list_uncleared_hits(connection, vault, bank, {*accounts, ANY_ACCOUNT}):
         if hit.party.account is None:
-            frozen |= dict.fromkeys(map(_strip_branch, hit.party.identifiers), hit.party)
+            freezes.append(hit)
         else:
             parties_by_identifier[ledger_account_identifier(hit.party.account)].append(hit.party)
-    for identifier in identifiers if frozen else ():
-        if customer := frozen.get(_strip_branch(identifier)):
-            parties_by_identifier[identifier].append(customer)
-    for identifier, other in iter_bban_pairs(identifiers, frozen) if frozen else ():
-        parties_by_identifier[identifier].append(frozen[other])
+    is_incoming = any(payment.is_incoming for payment in payments)
+    restricted = read_credit_freezes(snapshot, bank) if is_incoming else {}
+    for account in list_pooled_accounts(snapshot, bank) if restricted else ():
+        restricted.pop(account, None)
+    if freezes or restricted:
+        marks = {mark for mark in identifiers if mark.startswith(_ACCOUNT_MARKS)}
+        linked = vault.find_linked_ids(marks) if is_incoming else {}  # or else the gateway does it
+        for mark, party in _iter_frozen_parties(identifiers, linked, freezes, restricted):
+            parties_by_identifier[mark].append(party)
     results = []
     for key, payment in zip(keys, payments, strict=True):
         message_parties = request_parties.get(key, ())
         payment_identifiers = (
             *map(ledger_account_identifier, (payment.payer, *payment.counterparties)),
-            *(party.mark for party in message_parties),
+            *marks_by_key.get(key, ()),
         )
         directory_parties = [
             party
             for identifier in payment_identifiers
             for party in parties_by_identifier[identifier]
+            if party.role != RESTRICTED or accounts.isdisjoint(payment.counterparties)
         ]
         unique_parties = dict.fromkeys([*directory_parties, *message_parties])
         results.append(list(unique_parties))
     return results
 
 
-def _strip_branch(identifier: str) -> str:
-    """Return an account number's identifier with the head office's BIC, and any other unchanged."""
-    return re.sub(r"^(number:\w{8})\w{3}/", r"\1/", identifier)
+def _list_marks(parties: Sequence[ScreenedParty]) -> list[str]:
+    """Return the parties' marks, and those of the accounts that do not identify their party."""
+    last = [party.identifiers[-1] for party in parties if party.identifiers]
+    accounts = [mark for mark in last if mark.startswith(_ACCOUNT_MARKS)]
+    return [party.mark for party in parties if party.mark] + accounts
+
+
+def _iter_frozen_parties(
+    marks: set[str], linked: LinkedIds, freezes: list[Hit], restricted: dict[bytes, int]
+) -> Iterator[tuple[str, ScreenedParty]]:
+    """Yield the frozen customers behind these identifiers, each with the identifier."""
+    frozen = {mark: hit.party for hit in freezes for mark in hit.party.identifiers}
+    people = {bytes(hit.person): hit.party for hit in freezes}
+    yield from ((mark, frozen[other]) for mark, other in iter_same_accounts(marks, frozen))
+    for mark in marks.intersection(linked):
+        yield from ((mark, people[id_]) for id_ in linked[mark] & people.keys())
+        for account in linked[mark] & restricted.keys():
+            labels = mark, f"restriction {decode_position(restricted[account])}"
+            yield mark, ScreenedParty("", RESTRICTED, mark, labels)
 
 
 def _find_directory_parties(

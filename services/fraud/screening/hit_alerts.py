@@ -1,5 +1,6 @@
 """Compares a party's matches with earlier decisions, and turns the rest into hits and alerts."""
 
+from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -58,6 +59,11 @@ class Finding(NamedTuple):
     """The request of an outgoing gateway payment, which may not be signed yet."""
 
     @property
+    def occurrence(self) -> object:
+        """Identifies the party and the payment, which have one alert for all the party's roles."""
+        return self.bank, self.party.identity, self.payment, self.position, self.request_key
+
+    @property
     def attempt(self) -> str:
         """The id of a payment that was rejected or awaits approval, in hex, or else ""."""
         key = self.request_key or b""
@@ -100,7 +106,9 @@ def record_findings(
     """
     if findings and connection.dialect.name == "postgresql":
         connection.execute(select(func.pg_advisory_xact_lock(_RECORDING_LOCK)))
-    new_hit_count = 0
+    new_hit_count, roles = 0, defaultdict(list)
+    for finding in findings:
+        roles[finding.occurrence] += finding.party.role.split(", ")
     for finding in findings:
         uncleared_hits, new_matches = _find_hits_and_new_matches(connection, vault, finding)
         for hit in uncleared_hits:
@@ -119,9 +127,9 @@ def record_findings(
             discard_clear_results(connection, finding.bank, finding.party.account)
         for hit in uncleared_hits:
             _link_payment(connection, hit, finding, now_ms)
-        raise_alerts(
-            connection, [_build_alert(finding, hit, now_ms) for hit in hits_to_alert], vault
-        )
+        role = ", ".join(dict.fromkeys(roles[finding.occurrence]))
+        alerts = [_build_alert(finding, role, hit, now_ms) for hit in hits_to_alert]
+        raise_alerts(connection, alerts, vault)
     return new_hit_count
 
 
@@ -155,7 +163,7 @@ def _find_hits_and_new_matches(
     return uncleared_hits, [match for match in finding.matches if match.key not in covered_keys]
 
 
-def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
+def _build_alert(finding: Finding, role: str, hit: Hit, now_ms: int) -> NewAlert:
     party = finding.party
     payment = finding.payment
     position = finding.position
@@ -168,7 +176,7 @@ def _build_alert(finding: Finding, hit: Hit, now_ms: int) -> NewAlert:
     if omitted_count := len(hit.matches) - len(top_matches):
         reasons.append(f"{omitted_count} more entries match with lower scores.")
     facts = [
-        ("Role", party.role),
+        ("Role", role),
         ("Identifiers", ", ".join(party.identifiers)),
         ("Date of birth", party.birth_date),
     ]

@@ -6,6 +6,8 @@ from hashlib import blake2b
 from os import urandom
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.compliance.screening.hits import (
@@ -21,8 +23,13 @@ from tallystick.services.books.compliance.screening.lists import (
     compute_lists_digest,
     load_list_content,
 )
-from tallystick.services.books.compliance.screening.requests import DOCUMENT_PREFIX, OTHER_FIELDS
+from tallystick.services.books.compliance.screening.requests import (
+    DOCUMENT_PREFIX,
+    LOST_NAMES,
+    OTHER_FIELDS,
+)
 from tallystick.services.db.connections import Database
+from tallystick.services.fraud.screening.bank_parties import RESTRICTED
 from tallystick.services.fraud.screening.embargoes import build_embargo_match
 from tallystick.services.fraud.screening.entries import decode_entries
 from tallystick.services.fraud.screening.free_text import PhraseFinder
@@ -41,6 +48,9 @@ DOCUMENT_CHARACTERS_MIN: Final = 8
 """A shorter number in a message too often equals a listed one from another register."""
 DIRECTORY_ROLES: Final = ("customer", "payee")
 """The roles of parties whose details the bank itself has entered."""
+_LOST_MATCH: Final = ListMatch(
+    "unscreened returns", "lost", b"", "Unknown parties", 100, ("the original message is lost",), ()
+)
 
 
 class IndexedList(NamedTuple):
@@ -105,6 +115,10 @@ class LoadedLists:
         """Return the entries that match a party's identifiers, location or name, best first."""
         if party.role == FROZEN_CUSTOMER:
             return (FREEZE_MATCH,)
+        if party.role == RESTRICTED:  # a decision covers only this restriction
+            return (replace(FREEZE_MATCH, fingerprint=party.identifiers[-1].encode()),)
+        if party.role == LOST_NAMES.role and party.name:
+            return (_LOST_MATCH,)
         key = self._cache_key(party)
         if (name_matches := self._results.get(key)) is None:
             name_matches = self._search_name(party)

@@ -11,6 +11,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from copy import copy
+from itertools import groupby
 from typing import Final
 
 import structlog
@@ -240,8 +241,8 @@ class Screener:
             if pending := list(self._unrecorded):
 
                 def write_findings(connection: Connection) -> None:
-                    for finding, now_ms in pending:
-                        record_findings(connection, self.vault, [finding], now_ms)
+                    for now_ms, group in groupby(pending, lambda item: item[1]):
+                        record_findings(connection, self.vault, [item[0] for item in group], now_ms)
 
                 await self.books.database.write_durably(write_findings)
                 del self._unrecorded[: len(pending)]

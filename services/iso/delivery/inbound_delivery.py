@@ -46,6 +46,7 @@ from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
 from tallystick.services.iso.messages.instant_terms import is_instant_document
 from tallystick.services.iso.messages.message_ids import response_message_id
 from tallystick.services.iso.messages.payment_log import log_payment
+from tallystick.services.iso.messages.recall_parts import narrow_recall
 from tallystick.services.iso.screening.delivery_gate import (
     DeliveryGate,
     InboundMessage,
@@ -238,7 +239,7 @@ class InboundDelivery:
         early_recalls = find_early_recalls(connection, deliverable)
         for key in early_recalls:
             del deliverable[key]
-        requests = self._gate.build_late_requests(connection, screened.exempt, positions)
+        requests = self._gate.build_late_requests(snapshot, screened.exempt, positions)
         has_backlog = sum(item.row.state is State.PENDING for item in settled) == DELIVERY_BATCH_MAX
         overdue = None
         if ledger_ms - self._last_cleanup_ms > CLEANUP_INTERVAL_MS and not has_backlog:
@@ -371,8 +372,11 @@ class InboundDelivery:
         """Return the file content that the bank's payment hub receives for a message."""
         header = header_from_wire(message.head, message.name)
         now = datetime.fromtimestamp(now_ms / 1000, UTC)
+        document = message.document
+        if isinstance(message, Notice):  # earlier releases send a recall of several payments whole
+            document = narrow_recall(document, message.about) or document
         return build_forwarded_file(
-            self._writer, message.document, header, now, response_message_id(key.raw, "got")
+            self._writer, document, header, now, response_message_id(key.raw, "got")
         )
 
 

@@ -76,6 +76,7 @@ from tallystick.services.iso.interbank.message_validation import (
 from tallystick.services.iso.messages.data_subjects import SubjectsByUetr
 from tallystick.services.iso.messages.payment_log import log_payment
 from tallystick.services.iso.screening.delivery_gate import InboundMessage
+from tallystick.services.iso.screening.returned_parties import Originals, read_originals
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
@@ -107,6 +108,7 @@ class _CheckedPayments(NamedTuple):
     rejections: dict[bytes, RejectedMessage]
     customers: list[CustomerPayment]
     offers: list[Offer]
+    returned: Originals
 
 
 class EnvelopeReceiver:
@@ -204,7 +206,7 @@ class EnvelopeReceiver:
         deadlines_ms = {
             bytes(item.payment): item.until_ms for item in batch.payments if item.name == OFFER
         }
-        checked = _CheckedPayments({}, [], [])
+        checked = _CheckedPayments({}, [], [], {})
         if valid:
             checked = await self._books.run_query(
                 self._check_against_store, sender.bank, own_descriptor.bank, valid, deadlines_ms
@@ -311,7 +313,9 @@ class EnvelopeReceiver:
             if item.payment not in rejections
         ]
         identified = identify_customers(snapshot, self._vault, self._own_agent, drafts)
-        return _CheckedPayments(rejections, [payment for payment, _ in identified], offers)
+        announced = (item for item, _ in payments)
+        returned = read_originals(snapshot, self._vault, sender, announced)
+        return _CheckedPayments(rejections, [item for item, _ in identified], offers, returned)
 
     async def _store_messages(
         self,
@@ -330,7 +334,7 @@ class EnvelopeReceiver:
         database, signing_key = self._books.database, self._own.signing_key
         originals = await read_original_subjects(database, (item.content for _, item in valid))
         new_messages, rows, requests = await asyncio.to_thread(
-            self._build_records, sender, own_descriptor, signing_key, valid, originals
+            self._build_records, sender, own_descriptor, signing_key, valid, originals, checked
         )
         earlier_rows = await database.write_durably(self._insert_records, rows, checked, requests)
         if checked.offers:
@@ -369,6 +373,7 @@ class EnvelopeReceiver:
         signing_key: Ed25519PrivateKey,
         valid: Sequence[ValidatedMessage],
         originals: SubjectsByUetr,
+        checked: _CheckedPayments,
     ) -> tuple[list[NewMessage], list[Row], dict[Key, ScreeningRequest]]:
         """Return the acknowledged messages, their encrypted rows and their screening requests."""
         now_ms = self._clock_ms()
@@ -382,7 +387,7 @@ class EnvelopeReceiver:
             for row, (item, _) in zip(rows, valid, strict=True)
             if isinstance(item, AnnouncedPayment)
         ]
-        return messages, rows, self._gate.build_requests(payments)
+        return messages, rows, self._gate.build_requests(payments, checked.returned)
 
     def _insert_records(
         self,

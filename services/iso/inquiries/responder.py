@@ -7,9 +7,11 @@ finally when the funds are returned or that bank declines (`recall_responses`). 
 for the payment's outcome.
 """
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
+from hashlib import sha256
 from typing import Final, NamedTuple, Protocol
 
 import structlog
@@ -62,6 +64,7 @@ from tallystick.services.iso.messages.payment_status import (
     SETTLED,
     Verdict,
 )
+from tallystick.services.iso.messages.recall_parts import split_recall
 from tallystick.services.iso.messages.status_requests import build_status_request
 from tallystick.services.iso.payment.payment_lookup import (
     describe_gap,
@@ -287,10 +290,12 @@ class InquiryHandler:
         """Build a response (camt.029) for each payment in a recall request. The responses are
         interim until every payment in the request has a decision.
         """
-        resolutions = []
-        for recalled in recall.payments:
+        resolutions, parts = [], await asyncio.to_thread(split_recall, message)
+        for recalled, part in zip(recall.payments, parts, strict=True):
+            notice_id = row.key if part is message else sha256(row.key + part.canonical).digest()
             try:
-                resolutions.append(await self._resolve_recall(row, message, recalled))
+                part_row = replace(row, key=notice_id)
+                resolutions.append(await self._resolve_recall(part_row, part, recalled))
             except Refused as error:  # the books are not ready
                 resolutions.append(Resolution("PDCR", None, error.detail))
         is_decided = all(resolution.status in FINAL_RECALL_STATUSES for resolution in resolutions)

@@ -22,6 +22,7 @@ from tallystick.network.wire.money import asset_decimals, format_amount
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice, RejectedMessage
 from tallystick.services.iso.interbank.travel_rule import find_missing_fields
+from tallystick.services.iso.messages.recall_parts import narrow_recall
 
 PAYMENT_TYPES: Final = (CustomerTransfer, BankTransfer, Return)
 """The message types that instruct a single interbank payment."""
@@ -65,6 +66,8 @@ def validate_notice(notice: Notice) -> Message | RejectedMessage:
         return build_rejection(
             notice.notice, "FF01", f"{notice.name} cannot be sent to another bank without a payment"
         )
+    if isinstance(message, Message) and not narrow_recall(notice.document, notice.about):
+        return build_rejection(notice.notice, "FF01", "send one camt.056 for each payment")
     return message
 
 

@@ -11,7 +11,9 @@ import structlog
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.compliance.cases import customer_freezes
-from tallystick.services.db.changes import Topic
+from tallystick.services.books.compliance.cases.freezes import read_credit_freezes
+from tallystick.services.books.compliance.screening.hits import RESCREEN_MESSAGES
+from tallystick.services.db.changes import Topic, change_rows
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import is_return_id
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
@@ -37,6 +39,7 @@ class FreezeWatch:
     refusals: RefusalRecorder
     now_ms: Callable[[], int]
     _freezes: set[bytes] = field(default_factory=set)
+    _restricted: dict[bytes, int] = field(default_factory=dict)
     _due_s: float = 0.0
 
     async def run(self) -> None:
@@ -53,7 +56,11 @@ class FreezeWatch:
         restrictions, books = self.restrictions, self.restrictions.books
         freezes = await books.run_query(customer_freezes.read_freezes, restrictions.bank)
         is_due = not freezes <= self._freezes or time.monotonic() >= self._due_s
-        self._freezes = freezes
+        restricted = await books.run_query(read_credit_freezes, restrictions.bank)
+        if restricted.items() - self._restricted.items():  # messages may have been clear before
+            rescreen = RESCREEN_MESSAGES.filter_by(bank=restrictions.bank)
+            await books.database.write_durably(change_rows, Topic.SCREENED, rescreen)
+        self._freezes, self._restricted = freezes, restricted
         if not (freezes and is_due):
             return
         self._due_s = time.monotonic() + SWEEP_INTERVAL_S

@@ -44,7 +44,11 @@ from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.screening.delivery_gate import is_return_allowed
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_messages, fetch_rows
-from tallystick.services.personal_data.identifiers import account_number_identifier, iban_identifier
+from tallystick.services.personal_data.identifiers import (
+    account_number_identifier,
+    iban_identifier,
+    list_iban_identifiers,
+)
 from tallystick.services.personal_data.payee_directory import find_entries
 from tallystick.services.personal_data.payee_entry import bic_identifier
 from tallystick.services.personal_data.vault import Vault
@@ -164,7 +168,8 @@ class DirectoryRouter:
             return []
         agents = debit.debtor_agent, self._own_agent
         targets = (Target(normalize_account(debit.debtor_account), agent) for agent in agents)
-        return [mark for target in targets for mark in _account_identifiers(target)]
+        marks = [mark for target in targets for mark in _account_identifiers(target)]
+        return marks and marks + list_iban_identifiers(marks[0])
 
     def _resolve_return_route(
         self, snapshot: ReadSnapshot, returned: Return, instructed: int | None

@@ -39,6 +39,7 @@ from tallystick.services.books.queries.gaps import list_blocking_gaps
 from tallystick.services.db.changes import Topic, change_rows
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.iso.screening.returned_parties import Originals, read_originals
 from tallystick.services.iso.screening.unapplied_credits import (
     find_disturbed_credits,
     find_unapplied,
@@ -121,25 +122,28 @@ class DeliveryGate:
                 raise Refused(RejectReason.NOT_READY, "The books service is still catching up.")
             self._caught_up_ms = restored_ms
 
-    def build_requests(self, messages: Sequence[InboundMessage]) -> dict[Key, ScreeningRequest]:
+    def build_requests(
+        self, messages: Sequence[InboundMessage], originals: Originals
+    ) -> dict[Key, ScreeningRequest]:
         """Return requests that have new messages screened while their payments are on the way."""
-        return {item.row.key: self._build_request(item) for item in messages if self._is_enabled}
+        screened = messages if self._is_enabled else ()
+        return {item.row.key: self._build_request(item, originals) for item in screened}
 
     def build_late_requests(
         self,
-        connection: Connection,
+        snapshot: ReadSnapshot,
         messages: Sequence[InboundMessage],
         positions: Mapping[Key, int],
     ) -> dict[Key, ScreeningRequest]:
         """Return the requests that have exempt messages screened after their delivery, if the bank
         has lists. `positions` are those of their payments.
         """
-        if not messages or not list_versions(connection, self._bank):
+        if not messages or not list_versions(snapshot.connection, self._bank):
             return {}
         requests = {}
         for message in messages:
             position = positions[message.row.key]
-            requests[message.row.key] = self._build_request(message)._replace(
+            requests[message.row.key] = self._rebuild_request(snapshot, message)._replace(
                 key=incoming_request_key(position), position=position, until_ms=0, commitment=None
             )
         return requests
@@ -172,7 +176,7 @@ class DeliveryGate:
             if payment is not None and payment.state == "returned":
                 screened.returned.append(message)
             elif message.request_key not in results:
-                screened.missing_requests.append(self._build_request(message))
+                screened.missing_requests.append(self._rebuild_request(snapshot, message))
             elif message.row.state is State.WITHHELD:
                 continue
             screened.withheld.append(message)
@@ -264,7 +268,12 @@ class DeliveryGate:
         digest = read_current_digest(connection, self._bank) if rows else None
         return {row.key: bool(row.is_clear and row.lists == digest) for row in rows}
 
-    def _build_request(self, message: InboundMessage) -> ScreeningRequest:
+    def _rebuild_request(self, snapshot: ReadSnapshot, message: InboundMessage) -> ScreeningRequest:
+        source = snapshot, self._vault, message.row.key.bank
+        return self._build_request(message, read_originals(*source, [message.payment]))
+
+    def _build_request(self, message: InboundMessage, originals: Originals) -> ScreeningRequest:
+        original = originals.get(message.row.key.id, ())
         return ScreeningRequest(
             key=message.request_key,
             bank=self._bank,
@@ -272,7 +281,7 @@ class DeliveryGate:
             position=None,
             until_ms=message.payment.until_ms,
             people=message.row.people,
-            parties=extract_parties(message.payment.document),
+            parties=extract_parties(message.payment.document) + original,
             commitment=message.row.root,
         )
 

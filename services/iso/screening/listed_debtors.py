@@ -68,4 +68,4 @@ def _identify(party: ScreenedParty) -> str:
 
 def _identify_debtors(message: Message) -> set[str]:
     parties = extract_parties(message.canonical)
-    return {_identify(party) for party in parties if party.role == "debtor"}
+    return {_identify(party) for party in parties if "debtor" in party.role.split(", ")}

@@ -15,6 +15,8 @@ from itertools import combinations, groupby
 from typing import Final, NamedTuple
 from xml.etree.ElementTree import Element, fromstring
 
+from msgspec.structs import replace
+
 from tallystick.network.country_names import find_country_code
 from tallystick.services.books.compliance.screening.hits import REMITTANCE_TEXT, ScreenedParty
 from tallystick.services.books.compliance.screening.requests import DOCUMENT_PREFIX, OTHER_FIELDS
@@ -66,7 +68,7 @@ class _Layout(NamedTuple):
 
 
 def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
-    """Return the parties that have a name, identifier or country, each once, in its first role.
+    """Return the parties that have a name, identifier or country, each once with all its roles.
 
     The message's remaining texts follow as parties with the role `REMITTANCE_TEXT`.
     """
@@ -79,7 +81,10 @@ def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
     for fields in layout.parties:
         party = _build_party(fields, texts)
         if party.name or party.mark:
-            parties.setdefault((party.identity, party.identifiers, party.locations), party)
+            key = party.identity, party.identifiers, party.locations
+            first = parties.setdefault(key, party)
+            if first is not party and party.role not in first.role.split(", "):
+                parties[key] = replace(first, role=f"{first.role}, {party.role}")
     for indexes in layout.free_texts:
         if text := " ".join([texts[index] for index in indexes]).strip():
             parties[text] = ScreenedParty(text, REMITTANCE_TEXT)
@@ -87,6 +92,12 @@ def extract_parties(canonical: bytes) -> tuple[ScreenedParty, ...]:
     if text := "\0".join([*others, *layout.attributes]):
         parties[None] = ScreenedParty(text, REMITTANCE_TEXT, party_type=OTHER_FIELDS)
     return tuple(parties.values())
+
+
+def names_both_customers(parties: tuple[ScreenedParty, ...]) -> bool:
+    """Return whether a message's parties include the names of its debtor and its creditor."""
+    roles = {role for party in parties if party.name for role in party.role.split(", ")}
+    return {"debtor", "creditor"} <= roles
 
 
 def _build_party(fields: _PartyFields, texts: list[str]) -> ScreenedParty:
@@ -99,6 +110,7 @@ def _build_party(fields: _PartyFields, texts: list[str]) -> ScreenedParty:
         mark = iban_identifier(iban)
     elif number and (bank_bic or (system and member)):  # like `data_subjects.bank_identifier`
         mark = account_number_identifier(bank_bic or f"{system}/{member}", number)
+    account = mark or (number and account_number_identifier("", number))
     if (bic or lei) and (fields.is_bank or not (name or mark)):
         mark = bic_identifier(bic or lei)
     countries = {iban[:2], bic[4:6], *[texts[index] for index in fields.countries]}
@@ -113,6 +125,8 @@ def _build_party(fields: _PartyFields, texts: list[str]) -> ScreenedParty:
         countries.update(find_country_code(part) or "" for part in parts if len(part.strip()) > 2)
     identifiers, locations = tuple(filter(None, (iban, bic, lei))), tuple(sorted(countries - {""}))
     identifiers += tuple(DOCUMENT_PREFIX + texts[index] for index in fields.documents)
+    if account not in ("", mark):  # a freeze must still find it
+        identifiers += (account,)
     if not (name or mark) and (identifiers or locations):
         mark = name_identifier(" ".join((fields.role, *identifiers, *locations)))
     return ScreenedParty(name, fields.role, mark, identifiers, birth_date, locations=locations)

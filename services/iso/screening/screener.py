@@ -39,7 +39,7 @@ from tallystick.services.iso.messages.message_ids import derive_conflict_key, is
 from tallystick.services.iso.messages.payment_status import HELD, REJECTED, Verdict
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.screening.listed_debtors import ListedDebtors
-from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.iso.screening.named_parties import extract_parties, names_both_customers
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.services.iso.store.stored_messages import encrypt_messages, split_subject_ids
 from tallystick.services.personal_data.vault import SubjectErased, Vault
@@ -211,9 +211,7 @@ class MessageScreening:
     ) -> ScreeningRequest:
         parties = extract_parties(message.canonical)
         # A return that names both customers does not depend on its original's message.
-        if LOST_NAMES not in original or {"debtor", "creditor"} - {
-            item.role for item in parties if item.name
-        }:
+        if LOST_NAMES not in original or not names_both_customers(parties):
             parties += original
         payer, people = split_request_key(key)[0], split_subject_ids(row.people)
         return ScreeningRequest(key, self._bank, payer, None, until_ms, people, parties)

@@ -35,7 +35,7 @@ from tallystick.services.books.database.store.customer_payments import (
 )
 from tallystick.services.books.database.tables import id_suffixes
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
-from tallystick.services.personal_data.identifiers import ACCOUNT, NUMBER_MARK, iter_bban_pairs
+from tallystick.services.personal_data.identifiers import ACCOUNT, NUMBER_MARK
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -152,7 +152,6 @@ def find_frozen_payments(
         elif row.sender is not None and row.id in returns and (row.payer, row.id) not in ordered:
             customers.append((returns[row.id], row.person, row.account))
     linked = vault.find_linked_ids({person for _, person, _ in customers if person})
-    _link_frozen_bbans(snapshot.connection, vault, bank, linked)
     freezes = freezes - list_pooled_accounts(snapshot, bank)
     frozen: dict[bytes, set[bytes]] = {}
     for id_, person, account in customers:
@@ -187,19 +186,6 @@ def find_unstopped_payments(
             stopped.discard(payment.id)
     has_unknown = any(item.id not in recorded and item.digest not in paused for item in pending)
     return {id_: frozen[id_] for id_ in frozen.keys() - stopped}, has_unknown
-
-
-def _link_frozen_bbans(
-    connection: Connection, vault: Vault, bank: int, linked: dict[bytes, set[bytes]]
-) -> None:
-    """Add to each customer's ids the frozen people who have their account as an IBAN or BBAN."""
-    if freezes := hits.list_uncleared_hits(connection, vault, bank, [hits.ANY_ACCOUNT]):
-        owners = vault.find_identifiers({id_ for ids in linked.values() for id_ in ids})
-        frozen = {mark: hit.person for hit in freezes for mark in hit.party.identifiers}
-        for mark, other in iter_bban_pairs(owners, frozen):
-            for ids in linked.values():
-                if owners[mark] in ids:
-                    ids.add(frozen[other])
 
 
 def _read_ledger_rows(snapshot: ReadSnapshot, ids: Collection[bytes]) -> list[Any]:

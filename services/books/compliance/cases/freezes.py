@@ -1,9 +1,10 @@
 """Finds the accounts that a confirmed hit freezes, and whether they are frozen."""
 
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
 
-from sqlalchemy import Connection, select, update
+from sqlalchemy import Connection, Select, Table, func, select, update
 
 from tallystick.common.errors import require_present
 from tallystick.contracts.aml.profile import STOPS_DEBITS
@@ -68,6 +69,13 @@ def list_unfrozen_accounts(
     return unfrozen_accounts
 
 
+def read_credit_freezes(snapshot: ReadSnapshot, bank: int) -> dict[bytes, int]:
+    """Return the position of the latest restriction on each account that may not be credited."""
+    controls = snapshot.tables.controls
+    query = _select_credit_freezes(controls.restrictions, controls.customers, bank)
+    return {row[0]: row.position for row in snapshot.connection.execute(query)}
+
+
 def list_due_freezes(connection: Connection, vault: Vault, bank: int) -> list[Hit]:
     """Return the bank's hits whose freeze must still be applied or lifted on the ledger."""
     query = select(HITS.c.id).where(HITS.c.bank == bank, IS_DUE)
@@ -115,3 +123,16 @@ def end_freeze(connection: Connection, attempt: FreezeAttempt, refusal: str | No
     # With its own value restored, the earlier attempt would count as the latest again.
     statement = statement.values(freeze_until_ms=earlier_ms + 1 if earlier_ms else None)
     change_rows(connection, Topic.RECORDS, statement)
+
+
+@lru_cache(maxsize=16)
+def _select_credit_freezes(restrictions: Table, links: Table, bank: int) -> Select[Any]:
+    row = restrictions.c
+    is_linked = (links.c.bank == bank) & (links.c.customer == row.subject)
+    return (
+        select(func.coalesce(links.c.account, row.subject), row.position)
+        .outerjoin_from(restrictions, links, is_linked)
+        .where(row.bank == bank, row.ended.is_(None))
+        .where(row.flags.bitwise_and(int(RestrictionFlag.NO_CREDITS)) != 0)
+        .order_by(row.position)
+    )

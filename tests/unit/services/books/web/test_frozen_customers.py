@@ -5,6 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
+from tallystick.hub.builders import build_iban
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.transactions import Restrict
+from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.compliance.cases.customer_freezes import (
     find_frozen_payments,
     freeze_customer,
@@ -16,6 +20,7 @@ from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.personal_data.identifiers import iter_same_accounts
 from tests.books.hub_customers import BAKER, ERIKA, MAX, OWN_AGENT, make_order, serve_hub_bank
 from tests.books.ledgers import ALDER
 
@@ -59,3 +64,26 @@ def test_rejected_instant_payment_is_recorded_for_its_customer(bank):
     assert run(PaymentProcessor._apply_customer_limits(processor, [payment], [])) == []
     customers = run(bank.database.read(load_hub_customers, ALDER, [order.id]))
     assert [*customers.values()] == bank.vault.search_persons(ERIKA[1])
+
+
+@pytest.mark.parametrize("has_iban", [True, False])
+def test_ledger_restriction_stops_the_spelling_that_the_directory_lacks(bank, has_iban):
+    holder, bban = bank.checking if has_iban else bank.savings, f"37040044{has_iban:010}"
+    run, iban = bank.harness.run, build_iban("DE", bban)
+    entry = {"iban": iban} if has_iban else {"bic": "BANKDEFF", "number": bban}
+    run(bank.screening.name(holder, "Ines Kolb", **entry))
+    orders = [make_order(("I. Kolb", text), 10) for text in (bban if has_iban else iban, bban[1:])]
+    run(bank.check(*orders))
+    fields = {"whole_customer": False, "by_authority": False, "reference": ZERO, "lift": 0}
+    bank.change(Restrict, holder=holder.account, add=int(RestrictionFlag.NO_DEBITS), **fields)
+    run(bank.catch_up())
+    ids = [order.id for order in orders]
+    frozen = run(bank.books.run_query(find_frozen_payments, bank.vault, ALDER, ids))
+    assert frozen == {ids[0]: {holder.account}}
+
+
+def test_equal_numbers_at_different_banks_are_different_accounts():
+    same = ["number:BANKDEFF500/17", "number:/17", "iban:DE0017"]
+    others = ["number:BANKFRPP/17", "number:DEBLZ50010517/17", "number:BANKDEFF/170", "name:17"]
+    assert [*dict(iter_same_accounts(same + others, ["number:BANKDEFF/17"]))] == same
+    assert not [*iter_same_accounts(["iban:AT0017"], ["iban:DE0017"])]

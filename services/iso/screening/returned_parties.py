@@ -1,0 +1,42 @@
+"""Finds the parties of the payment that an incoming return repays. A pacs.004 need not name any."""
+
+from collections.abc import Iterable, Mapping
+
+from sqlalchemy import select
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import derive_return_ids, ids_for_uetr, parse_uetr_id
+from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.books.compliance.screening.requests import LOST_NAMES
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import id_suffixes
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment
+from tallystick.services.iso.screening.named_parties import extract_parties, names_both_customers
+from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_messages, fetch_rows
+from tallystick.services.personal_data.vault import Vault
+
+Originals = Mapping[bytes, tuple[ScreenedParty, ...]]
+"""The parties of each returned payment, by the return's id."""
+
+
+def read_originals(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, payments: Iterable[AnnouncedPayment]
+) -> Originals:
+    """Return the parties behind the returns among a bank's payments. Lost ones are replaced by a
+    party that is always a hit, so that officers decide.
+    """
+    connection, ledger, originals = snapshot.connection, snapshot.tables.payments.c, {}
+    for item in payments:
+        if not item.name.startswith("pacs.004") or not (parsed := parse_uetr_id(item.payment)):
+            continue
+        ids = list(filter(derive_return_ids, ids_for_uetr(parsed.uetr)))
+        rows = fetch_rows(connection, [Key(Side.SENT, bank, id_) for id_ in ids])
+        messages = filter(None, decrypt_messages(vault, list(rows.values())))
+        parties = tuple(party for sent in messages for party in extract_parties(sent.document))
+        if not (parties or names_both_customers(extract_parties(item.document))):
+            query = select(ledger.request).filter_by(status=int(Status.SETTLED))
+            query = query.where(ledger.id_end.in_(id_suffixes(ids)), ledger.id.in_(ids))
+            if {any(root or b"") for root in connection.scalars(query)} != {False}:  # had a message
+                parties = (ScreenedParty(f"Payment {parsed.uetr}", LOST_NAMES.role),)
+        originals[bytes(item.payment)] = parties
+    return originals

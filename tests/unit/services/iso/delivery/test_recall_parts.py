@@ -1,0 +1,103 @@
+"""A recall of several payments reaches a hub only for the payments that the hub has."""
+
+import re
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+from uuid import uuid4
+
+import pytest
+from sqlalchemy import update
+
+from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.iso.delivery.inbound_delivery import RECALL_RETRY_MS
+from tallystick.services.iso.delivery.sender import OutboundNotice
+from tallystick.services.iso.inquiries.payment_finder import FoundPayment
+from tallystick.services.iso.inquiries.responder import InquiryHandler
+from tallystick.services.iso.messages.data_subjects import referenced_uetrs
+from tallystick.services.iso.messages.message_ids import derive_message_key
+from tallystick.services.iso.messages.payment_status import Verdict
+from tallystick.services.iso.messages.recall_parts import split_recall
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.stored_messages import encrypt_messages
+from tests.books.ledgers import ALDER, BIRCH
+from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
+from tests.unit.services.iso.delivery.gateways import make_outbound_payment, open_gateways
+from tests.unit.services.iso.statements import WRITER
+
+EXTENSION = (
+    '<SplmtryData><Envlp><TxInf xmlns="urn:y" a="b">Söhne &amp;</TxInf></Envlp></SplmtryData>'
+)
+GROUP = (
+    "<CtrlData><NbOfTxs>2</NbOfTxs></CtrlData><Undrlyg><OrgnlGrpInfAndCxl><OrgnlMsgId>M-0</OrgnlMsgId>"
+    "<OrgnlMsgNmId>pacs.008.001.08</OrgnlMsgNmId><NbOfTxs>2</NbOfTxs></OrgnlGrpInfAndCxl>"
+)
+
+
+def make_recall(uetrs, separator=""):
+    text = sample_document("camt.056.001.08").replace("</TxInf>", EXTENSION + "</TxInf>")
+    (part,) = re.findall("<TxInf>.*</TxInf>", text)
+    parts = separator.join(part.replace(UETR, uetr) for uetr in uetrs)
+    return parse_single_message(text.replace("<Undrlyg>", GROUP).replace(part, parts))
+
+
+@pytest.mark.parametrize("separator", ["", "</Undrlyg><Undrlyg>"])
+def test_each_part_has_one_unchanged_payment_its_own_id_and_no_totals(separator):
+    recall = make_recall([UETR, str(uuid4())], separator)
+    parts = split_recall(recall)
+    assert [part.content.payments for part in parts] == [*zip(recall.content.payments)]
+    assert len({message.reference for message in (recall, *parts)}) == 3
+    for part in parts:
+        assert re.search(b"<TxInf>.*</TxInf>", part.canonical)[0] in recall.canonical
+        assert b"NbOfTxs" not in part.canonical
+        assert split_recall(part) == [part]
+
+
+async def test_recall_of_two_payments_omits_the_withheld_one(fake_ledger, tmp_path):
+    accounts = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    uetrs, ids = [UETR, str(uuid4())], []
+    recall = make_recall(uetrs)
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+
+        async def list_recalled():
+            for _ in range(2):
+                fake_ledger.now_ms += RECALL_RETRY_MS
+                await birch.index_and_deliver()
+            contents = (parse_single_message(file).content for file in birch.received_files())
+            return sorted(uetr for content in contents for uetr in referenced_uetrs(content))
+
+        for uetr in uetrs:
+            message = parse_single_message(sample_document().replace(UETR, uetr))
+            ids.append(id_ := derive_message_key(message))
+            outbound = make_outbound_payment(fake_ledger, *accounts, payment=id_, message=message)
+            (root,) = await alder.sender.hand_over(BIRCH, [outbound])
+            fake_ledger.seal(
+                fake_ledger.make_transfer(*accounts, 1250_75, "EUR", id_, payload_root=root)
+            )
+            await birch.index_and_deliver()
+            birch.holds_back_hits = True
+            birch.start()
+        await alder.index()
+        (new,) = encrypt_messages(alder.vault, [recall], {})
+        await alder.database.write(message_store.add_messages, 1, [new], fake_ledger.now_ms)
+        (row,) = (await alder.database.read(message_store.find_messages, [new.key])).values()
+        finder, reporter = AsyncMock(), SimpleNamespace(books=alder.books, bank=ALDER)
+        finder.find.side_effect = [FoundPayment(id_, Verdict("ACSC"), None) for id_ in ids * 2]
+        ledger = SimpleNamespace(before=SimpleNamespace(former_accounts=()))
+        handler = InquiryHandler(
+            alder.vault, finder, reporter, ledger, alder.sender, WRITER, accounts[0].account
+        )
+        replies = (await handler.answer([(row, recall)] * 2)).interim
+        assert [b"RJCR" in reply.content for reply in replies] == [False] * 4
+        assert await list_recalled() == [UETR]
+
+        # An earlier release sends the whole message.
+        assert await alder.sender.tell(BIRCH, [OutboundNotice(b"\7" * 32, ids[0], recall)]) == [
+            None
+        ]
+        unrelated = OutboundNotice(b"\6" * 32, ids[0], make_recall([uetrs[1]] * 2))
+        assert (await alder.sender.tell(BIRCH, [unrelated]))[0].code == "FF01"
+        assert await list_recalled() == [UETR] * 2
+
+        clear = update(REQUESTS).values(is_clear=True)
+        await birch.database.write(lambda connection: connection.execute(clear).rowcount)
+        assert await list_recalled() == sorted([UETR, *uetrs])
