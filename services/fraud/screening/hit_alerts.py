@@ -106,7 +106,7 @@ def record_findings(
     """
     if findings and connection.dialect.name == "postgresql":
         connection.execute(select(func.pg_advisory_xact_lock(_RECORDING_LOCK)))
-    new_hit_count, roles = 0, defaultdict(list)
+    new_hit_count, roles = 0, defaultdict[object, list[str]](list)
     for finding in findings:
         roles[finding.occurrence] += finding.party.role.split(", ")
     for finding in findings:

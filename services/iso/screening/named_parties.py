@@ -124,7 +124,8 @@ def _build_party(fields: _PartyFields, texts: list[str]) -> ScreenedParty:
             parts += [phrase for phrase in phrases if _LONG_WORD.search(phrase)]
         countries.update(find_country_code(part) or "" for part in parts if len(part.strip()) > 2)
     identifiers, locations = tuple(filter(None, (iban, bic, lei))), tuple(sorted(countries - {""}))
-    identifiers += tuple(DOCUMENT_PREFIX + texts[index] for index in fields.documents)
+    for index in fields.documents:
+        identifiers += (DOCUMENT_PREFIX + texts[index],)
     if account not in ("", mark):  # a freeze must still find it
         identifiers += (account,)
     if not (name or mark) and (identifiers or locations):

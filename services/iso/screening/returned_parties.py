@@ -31,7 +31,7 @@ def read_originals(
             continue
         ids = list(filter(derive_return_ids, ids_for_uetr(parsed.uetr)))
         rows = fetch_rows(connection, [Key(Side.SENT, bank, id_) for id_ in ids])
-        messages = filter(None, decrypt_messages(vault, list(rows.values())))
+        messages = [sent for sent in decrypt_messages(vault, list(rows.values())) if sent]
         parties = tuple(party for sent in messages for party in extract_parties(sent.document))
         if not (parties or names_both_customers(extract_parties(item.document))):
             query = select(ledger.request).filter_by(status=int(Status.SETTLED))
