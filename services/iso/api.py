@@ -48,7 +48,7 @@ from tallystick.services.iso import outbox_api
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.peer_client import PATH
 from tallystick.services.iso.delivery.responses import GatewayResponses
-from tallystick.services.iso.intake.file_intake import SMALL_FILE_BYTES_MAX, Intake
+from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.messages.instant_terms import FINAL_WITHIN_S, is_time_critical
 from tallystick.services.iso.messages.payment_status import Verdict
@@ -192,7 +192,7 @@ async def _submit_messages(request: web.Request) -> web.Response:
     with tracing.trace_request("POST /v1/iso20022", traceparent) as traces:
         parent = traces.get(tracing.REQUEST, traceparent)
         body = await request.read()
-        if parts.instant_intake and len(body) <= SMALL_FILE_BYTES_MAX and is_time_critical(body):
+        if parts.instant_intake and is_time_critical(body):
             result = await parts.instant_intake.ingest_request(body, parent)
             answer_s = max(parts.answer_s, FINAL_WITHIN_S)
         else:

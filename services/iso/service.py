@@ -311,7 +311,7 @@ def _build_worker(
     parts = WorkerDependencies(
         database, vault, paying, attempts, responses, inquiries, unix_ms, shared_account
     )
-    parts = replace(parts, is_urgent=ledger.instant.is_instant)
+    parts = replace(parts, has_urgent_lane=config.instant)
     return GatewayWorker(parts, config.open_after_s * 1_000)
 
 

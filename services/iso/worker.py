@@ -26,6 +26,7 @@ from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.responder import InquiryResults
 from tallystick.services.iso.intake.file_intake import IntakeResult
+from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.message_ids import is_payment_message, list_message_keys
 from tallystick.services.iso.messages.payment_log import log_retry
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
@@ -44,7 +45,7 @@ CLAIM_MS: Final = 2_500
 """How long a claim lasts without renewal. After that, another instance takes the message."""
 RENEW_INTERVAL_S: Final = 1.0
 URGENT_MS: Final = 15_000
-"""The age up to which an urgent message is retried in its own lane."""
+"""The age up to which an urgent message is retried after `FIRST_RECHECK_MS`."""
 UNREAD_MS_MAX: Final = 1_000
 """The age up to which a new message is processed without reading its row, and so without a claim.
 The intake's reservation must last until the first renewal.
@@ -90,8 +91,8 @@ class WorkerDependencies:
     now_ms: Callable[[], int]
     shared_account: bytes | None = None
     """The paying account, if other instances may use the same store."""
-    is_urgent: Callable[[Message], bool] = lambda _: False
-    """Selects the new messages that no backlog may delay."""
+    has_urgent_lane: bool = False
+    """Whether instant payments and the answers to offers bypass all other messages."""
 
 
 class GatewayWorker:
@@ -106,7 +107,7 @@ class GatewayWorker:
         # A queued message must start before its reservation ends and another instance takes it.
         wait_s_max = 0.8 * CLAIM_MS / 1_000 if parts.shared_account else SLOW_BATCH_S
         self._ordinary = Lane[PaymentWithRow](wait_s_max, poll_s=0.0)
-        self._urgent = Lane[PaymentWithRow](wait_s_max=0.2)
+        self._urgent = Lane[PaymentWithRow](wait_s_max=0.2, poll_s=0.0)
         self._wakeups = {self._ordinary: asyncio.Event(), self._urgent: asyncio.Event()}
         self._reserved: list[int] = []
         """The messages of this instance's requests, which other instances do not see yet."""
@@ -144,16 +145,18 @@ class GatewayWorker:
         self._poll_after(0.0)
 
     def _poll_after(self, delay_s: float) -> None:
-        self._ordinary.poll_s = min(self._ordinary.poll_s, time.monotonic() + delay_s)
-        self._wakeups[self._ordinary].set()
+        for lane, wakeup in self._wakeups.items():
+            lane.poll_s = min(lane.poll_s, time.monotonic() + delay_s)
+            wakeup.set()
 
     def accept(self, result: IntakeResult, is_request: bool = False) -> None:
         """Take the messages that this instance's intake has just stored."""
         by_lane = defaultdict[Lane[PaymentWithRow], dict[int, PaymentWithRow]](dict)
         for row, message in result.messages:
-            if not self._ordinary.is_running(row.number):  # a poll may have found it first
-                is_urgent = self._parts.is_urgent(message) and not self._is_impaired
-                by_lane[self._urgent if is_urgent else self._ordinary][row.number] = row, message
+            is_urgent = self._parts.has_urgent_lane and instant_terms.is_urgent(message)
+            lane = self._urgent if is_urgent else self._ordinary
+            if not lane.is_running(row.number):  # a poll may have found it first
+                by_lane[lane][row.number] = row, message
         for lane, messages in by_lane.items():
             self._wakeups[lane].set()
             if not lane.add(messages, is_request and lane is self._ordinary):
@@ -167,7 +170,8 @@ class GatewayWorker:
             group.create_task(self._report_overdue_periodically())
             if self._parts.shared_account is not None:
                 group.create_task(self._renew_claims_periodically())
-            group.create_task(self._run_lane(self._urgent, group))
+            if self._parts.has_urgent_lane:
+                group.create_task(self._run_lane(self._urgent, group))
             await self._run_lane(self._ordinary, group)
 
     async def _run_lane(self, lane: Lane[PaymentWithRow], group: asyncio.TaskGroup) -> None:
@@ -176,7 +180,7 @@ class GatewayWorker:
             now_s = time.monotonic()
             if (delay_s := lane.compute_start_s(now_s) - now_s) > 0:
                 await sleep_unless_stopped(min(delay_s, POLL_INTERVAL_S), self._wakeups[lane])
-            elif rows := _list_queued(lane) if lane is self._urgent else await self._select_batch():
+            elif rows := await self._select_batch(is_urgent=lane is self._urgent):
                 parsed = lane.start((row.number for row in rows), time.monotonic())
                 group.create_task(self._run_batch(lane, rows, parsed))
 
@@ -188,7 +192,7 @@ class GatewayWorker:
     ) -> None:
         parts, numbers = self._parts, [row.number for row in rows]
         await self._process_batch(rows, parsed)
-        with suppress(OperationalError):  # the ordinary lane finds what is left
+        with suppress(OperationalError):  # a later poll finds what is left
             while lane is self._urgent and rows and parts.now_ms() - rows[-1].came_ms < URGENT_MS:
                 if rows := await parts.answers.list_open_messages(numbers):
                     await asyncio.sleep(FIRST_RECHECK_MS / 1_000)
@@ -196,21 +200,20 @@ class GatewayWorker:
         lane.remove(set(numbers))
         self._wakeups[lane].set()
 
-    async def _select_batch(self) -> list[message_store.MessageRow]:
+    async def _select_batch(self, is_urgent: bool = False) -> list[message_store.MessageRow]:
         """Return the next messages. New ones skip the store unless older ones may be due there."""
-        lane, fresh = self._ordinary, _list_queued(self._ordinary)
+        fresh = _list_queued(lane := self._urgent if is_urgent else self._ordinary)
         is_recent = fresh and self._parts.now_ms() - fresh[0].came_ms < UNREAD_MS_MAX
         is_poll_due = lane.has_backlog or time.monotonic() >= lane.poll_s
         if is_recent and not (is_poll_due or self._is_impaired):
             return fresh
         lane.poll_s = time.monotonic() + POLL_INTERVAL_S
         waiting = lane.admitted | lane.queue.keys()
-        rows = await self._read_due_messages()
-        lane.has_backlog = len(rows) == BATCH_SIZE or bool(self._reserved)
+        rows = await self._read_due_messages(is_urgent)
+        lane.has_backlog = len(rows) == BATCH_SIZE or bool(self._reserved and not is_urgent)
         if not lane.has_backlog:  # another instance took the others, or a later poll finds them
             lane.remove(waiting.difference(lane.list_running(), (row.number for row in rows)))
-        urgent = {*self._urgent.queue, *self._urgent.list_running()}
-        return [row for row in rows if row.number not in urgent]
+        return rows
 
     def begin_draining(self) -> None:
         """Leave all messages to the other instances, except those of this instance's requests."""
@@ -263,17 +266,19 @@ class GatewayWorker:
             await self.report_pending(rows)
             after = max(row.number for row in rows)
 
-    async def _read_due_messages(self) -> list[message_store.MessageRow]:
+    async def _read_due_messages(self, is_urgent: bool = False) -> list[message_store.MessageRow]:
         parts, now_ms = self._parts, self._parts.now_ms()
-        busy = [*self._list_running(), *self._urgent.queue]
+        lane = self._urgent if is_urgent else self._ordinary
+        busy, urgency = lane.list_running(), is_urgent if parts.has_urgent_lane else None
         try:
             if parts.shared_account is None:
                 return await parts.database.read(
-                    message_store.read_due_messages, now_ms, BATCH_SIZE, busy
+                    message_store.read_due_messages, now_ms, BATCH_SIZE, busy, urgency
                 )
-            reserved, self._reserved = self._reserved[:BATCH_SIZE], self._reserved[BATCH_SIZE:]
-            fresh = _list_queued(self._ordinary)
-            reserved += [row.number for row in fresh if now_ms - row.came_ms < CLAIM_MS]
+            reserved = [row.number for row in _list_queued(lane) if now_ms - row.came_ms < CLAIM_MS]
+            if not is_urgent:
+                reserved += self._reserved[:BATCH_SIZE]
+                del self._reserved[:BATCH_SIZE]
             # An instance that cannot pay takes only what the others have left for a while.
             due_ms, reserved = (now_ms - CLAIM_MS, []) if self._is_impaired else (now_ms, reserved)
             claim = (
@@ -284,7 +289,7 @@ class GatewayWorker:
                 busy,
                 reserved,
             )
-            return await parts.database.write(message_store.claim_due_messages, *claim)
+            return await parts.database.write(message_store.claim_due_messages, *claim, urgency)
         except OperationalError as error:
             self._record_error(error)
             return []

@@ -7,6 +7,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
+from tallystick.services.iso.interbank import envelope
 from tallystick.services.iso.interbank.gateway_descriptor import (
     GatewayDescriptor,
     decode_descriptor,
@@ -14,6 +15,9 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys
 
 CREATE_DESCRIPTOR_HINT = "create one with `tallystick iso descriptor`"
+
+AcceptanceTimes = dict[tuple[bytes, bytes], int]
+"""When messages were acknowledged, by payment id and commitment."""
 
 
 class LocalGateway:
@@ -40,6 +44,17 @@ class LocalGateway:
         """The private keys that decrypt envelopes, by public key."""
         self._reload_if_changed()
         return self._keys.opening
+
+    def verify_acceptances(self, sender: int, batch: envelope.Batch) -> AcceptanceTimes:
+        """Return the acknowledgements in another bank's batch that this gateway has signed."""
+        times_ms: AcceptanceTimes = {}
+        for notice in (item for item in batch.notices if item.name == envelope.ACCEPTANCE):
+            proof = envelope.ACKNOWLEDGEMENT.decode(notice.document)
+            terms = self._card.chain, sender, self._card.bank, notice.about, notice.notice
+            is_own = proof.signing_key in self._keys.signing
+            if is_own and envelope.is_valid_acknowledgement(proof, *terms):
+                times_ms[notice.about, notice.notice] = proof.taken_ms
+        return times_ms
 
     def _reload_if_changed(self) -> None:
         if self._read_file_stamps() != self._loaded_stamps:

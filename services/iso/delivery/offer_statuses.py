@@ -47,7 +47,7 @@ from tallystick.services.iso.store.outbox_store import OutboxEntry
 from tallystick.services.iso.store.search_tokens import compute_text_tokens
 from tallystick.services.iso.store.stored_messages import decrypt_intact
 
-INTERVAL_S_MIN: Final = 0.05
+INTERVAL_S_MIN: Final = 0.1
 """Shortest interval between two passes."""
 IDLE_POLL_S: Final = 30.0
 RETRY_DELAY_S: Final = 0.5
@@ -184,7 +184,7 @@ class OfferStatuses:
         ]
         times_ms = offer_store.read_block_times(snapshot, [leg.position for leg in legs])
         if offers or interbank_store.existing_keys(snapshot.connection, keys):
-            return Verdict(PENDING, None, "This payment was not offered with this AccptncDtTm.")
+            return Verdict(PENDING, None, "No offer with this AccptncDtTm is on record.")
         if any(time_ms <= deadline_ms for time_ms in times_ms.values()):
             return NOT_POSTED
         periods = (snapshot.as_of.time_ms, deadline_ms), *_list_unknown_periods(snapshot)

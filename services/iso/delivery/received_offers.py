@@ -21,11 +21,13 @@ from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import CustomerTransfer, PaymentIds, StatusReport
 from tallystick.services.books.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.books.compliance.restores.reopening import read_restored_ms
 from tallystick.services.books.compliance.screening.hits import holds_back_hits
 from tallystick.services.books.compliance.screening.lists import read_current_digest
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.db.connections import Database
+from tallystick.services.iso.delivery.local_identity import AcceptanceTimes
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.envelope import (
@@ -85,26 +87,33 @@ class ReceivedOffers:
         sender: int,
         payments: Sequence[tuple[AnnouncedPayment, Message]],
         deadlines_ms: Mapping[bytes, int],
+        accepted_ms: AcceptanceTimes,
     ) -> tuple[list[Offer], Rejections]:
         """Return the offers to store for an envelope's valid payments, and the rejections.
 
         `deadlines_ms` has the announced deadline of each payment that came as an offer.
         """
-        instant = {
+        messages = {
             Key(Side.RECEIVED, sender, item.payment): (item, message)
             for item, message in payments
-            if item.payment in deadlines_ms or instant_terms.is_instant(message)
+            if self.is_enabled or item.payment in deadlines_ms or instant_terms.is_instant(message)
         }
-        stored = offer_store.fetch_offers(snapshot.connection, instant)
-        known = interbank_store.existing_keys(snapshot.connection, list(stored))
+        stored = offer_store.fetch_offers(snapshot.connection, messages)
+        instant = {key for key, item in messages.items() if instant_terms.is_instant(item[1])}
+        plain = {key for key in instant if self.is_enabled and key.id not in deadlines_ms}
+        known = interbank_store.existing_keys(snapshot.connection, [*stored, *plain])
         offers, verdicts, new_ids = {}, {}, {}
-        for key, (item, message) in instant.items():
+        for key, (item, message) in messages.items():
             if key in stored:  # as a plain message, it would be acknowledged without an answer
                 if key.id not in deadlines_ms or key not in known:
                     verdicts[key] = instant_terms.NO_ANSWER
-            elif key.id not in deadlines_ms:
-                if self.is_enabled and (offer := self._rebuild_offer(snapshot, key, item, message)):
+            elif key in plain and key not in known:
+                if offer := self._rebuild_offer(snapshot, key, item, message, accepted_ms):
                     offers[key] = offer
+                elif self._may_have_rejected(snapshot.connection, sender, message):
+                    verdicts[key] = instant_terms.TOO_OLD
+            elif key.id not in deadlines_ms:
+                continue
             elif verdict := self._find_error(key, message, deadlines_ms[key.id]):
                 verdicts[key] = verdict
             elif isinstance(message.content, CustomerTransfer):
@@ -126,10 +135,12 @@ class ReceivedOffers:
 
     def read_answers(
         self, connection: Connection, sender: int, ids: Collection[bytes]
-    ) -> tuple[list[Row], Rejections]:
-        """Return the messages of the offers that may be acknowledged, and the others' replies."""
+    ) -> tuple[list[Row], dict[Key, int], Rejections]:
+        """Return the messages of the offers that may be acknowledged, when the hub accepted them,
+        and the others' replies.
+        """
         keys = [Key(Side.RECEIVED, sender, id_) for id_ in ids]
-        verdicts, accepted = dict.fromkeys(keys, _DEFERRED), []
+        verdicts, accepted = dict.fromkeys(keys, _DEFERRED), {}
         for key, offer in offer_store.fetch_offers(connection, keys).items():
             verdicts[key] = Verdict(PENDING, None, AWAITS_ANSWER)
             if offer.refusal:
@@ -137,12 +148,12 @@ class ReceivedOffers:
             elif not instant_terms.can_answer(offer.deadline_ms, self.clock_ms()):
                 verdicts[key] = instant_terms.NO_ANSWER
             elif offer.answered_ms is not None:
-                accepted.append(key)
-        rows = list(interbank_store.fetch_rows(connection, accepted).values())
+                accepted[key] = offer.answered_ms
+        rows = list(interbank_store.fetch_rows(connection, list(accepted)).values())
         rows = self._select_screened(connection, rows)
         for row in rows:
             del verdicts[row.key]
-        return rows, _to_rejections(verdicts)
+        return rows, accepted, _to_rejections(verdicts)
 
     async def record_answers(self, reports: Sequence[StatusReport]) -> None:
         """Durably record the hub's answers. Late, repeated and unrelated ones change nothing."""
@@ -202,21 +213,42 @@ class ReceivedOffers:
         return None if is_valid and deadline == announced_ms else _INVALID
 
     def _rebuild_offer(
-        self, snapshot: ReadSnapshot, key: Key, item: AnnouncedPayment, message: Message
+        self,
+        snapshot: ReadSnapshot,
+        key: Key,
+        item: AnnouncedPayment,
+        message: Message,
+        accepted_ms: AcceptanceTimes,
     ) -> Offer | None:
         """Return the offer that a restore may have lost, if this message is already paid.
 
         A late one becomes unapplied. The hub gets its RJCT only on request, because it may have
-        booked it as the ordinary payment of a bank without instant payments.
+        booked it as the ordinary payment of a bank without instant payments. A timely one is
+        unapplied too, and gets no status, unless its sender proves that it was accepted.
         """
         root = message_root(item.salt, message.content_hash)
         legs = read_credit_legs(snapshot, self.bank, snapshot.tables.payments.c.request == root)
         positions = [leg.position for leg in legs if (leg.id, leg.payer) == (key.id, item.payer)]
         if not positions or (deadline_ms := instant_terms.read_deadline_ms(message)) is None:
             return None
-        offer = Offer(key, get_uetr(message) or "", deadline_ms, self.clock_ms())
-        is_late = min(offer_store.read_block_times(snapshot, positions).values()) > deadline_ms
-        return offer._replace(status=REJECTED, ended_ms=offer.answered_ms) if is_late else offer
+        now_ms, answered_ms = self.clock_ms(), accepted_ms.get((key.id, root))
+        offer = Offer(key, get_uetr(message) or "", deadline_ms, answered_ms or now_ms)
+        if min(offer_store.read_block_times(snapshot, positions).values()) > deadline_ms:
+            return offer._replace(status=REJECTED, ended_ms=now_ms)
+        if answered_ms is None or answered_ms > deadline_ms:
+            return offer._replace(answered_ms=None, refusal="MS03", ended_ms=now_ms)
+        return offer
+
+    def _may_have_rejected(self, connection: Connection, sender: int, message: Message) -> bool:
+        """Return whether an ordinary `INST` message may repeat a lost offer that ended with RJCT.
+
+        A failover can lose offers unnoticed, so no restore is required if the sender makes offers.
+        """
+        deadline_ms = instant_terms.read_deadline_ms(message)
+        if deadline_ms is None or instant_terms.can_answer(deadline_ms, self.clock_ms()):
+            return False
+        is_restored = read_restored_ms(connection) > deadline_ms - instant_terms.SETTLE_WITHIN_MS
+        return is_restored or offer_store.has_offers_from(connection, sender)
 
     def _find_ambiguous(self, connection: Connection, new: Mapping[Key, PaymentIds]) -> list[Key]:
         """Return the new offers whose answers could be mistaken for those of undecided ones."""

@@ -52,6 +52,7 @@ from tallystick.services.iso.delivery.received_offers import ReceivedOffers, to_
 from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.interbank import bounds, trace_header
 from tallystick.services.iso.interbank.envelope import (
+    ACCEPTANCE,
     ANSWER,
     ENVELOPE,
     OFFER,
@@ -97,6 +98,7 @@ BACKLOG_FULL: Final = (
     "too many messages from the sending bank are still waiting for their payments; retry later"
 )
 CONFLICTING_MESSAGE: Final = "a different message was already accepted for this payment"
+_PROTOCOL_NOTICES: Final = RESEND_REQUEST, OFFER_POLL, ACCEPTANCE
 
 ValidatedMessage = tuple[AnnouncedPayment | Notice, Message]
 """A received message and its parsed form."""
@@ -209,7 +211,7 @@ class EnvelopeReceiver:
         checked = _CheckedPayments({}, [], [], {})
         if valid:
             checked = await self._books.run_query(
-                self._check_against_store, sender.bank, own_descriptor.bank, valid, deadlines_ms
+                self._check_against_store, sender.bank, batch, valid, deadlines_ms
             )
         rejections |= checked.rejections
         if tracing.is_enabled():
@@ -260,7 +262,7 @@ class EnvelopeReceiver:
         valid: list[ValidatedMessage] = []
         rejections = {}
         now_ms = self._clock_ms()
-        notices = [item for item in batch.notices if item.name not in (RESEND_REQUEST, OFFER_POLL)]
+        notices = [item for item in batch.notices if item.name not in _PROTOCOL_NOTICES]
         payments = [to_plain_message(payment, now_ms) for payment in batch.payments]
         messages: tuple[AnnouncedPayment | Notice, ...] = (*payments, *notices)
         for item in messages:
@@ -281,11 +283,11 @@ class EnvelopeReceiver:
         self,
         snapshot: ReadSnapshot,
         sender: int,
-        bank: int,
+        batch: Batch,
         valid: Sequence[ValidatedMessage],
         deadlines_ms: Mapping[bytes, int],
     ) -> _CheckedPayments:
-        connection, now_ms = snapshot.connection, self._clock_ms()
+        connection, now_ms, bank = snapshot.connection, self._clock_ms(), self._offers.bank
         payments = [(item, parsed) for item, parsed in valid if isinstance(item, AnnouncedPayment)]
         notices = [item for item, _ in valid if isinstance(item, Notice)]
         rejections: dict[bytes, RejectedMessage] = {}
@@ -300,7 +302,8 @@ class EnvelopeReceiver:
         rejections |= reject_repeated_transactions(connection, self._vault, sender, payments)
         rejections |= reject_unsettled_notices(connection, sender, notices)
         payments = [payment for payment in payments if payment[0].payment not in rejections]
-        offers, refusals = self._offers.check(snapshot, sender, payments, deadlines_ms)
+        accepted_ms = self._own.verify_acceptances(sender, batch)
+        offers, refusals = self._offers.check(snapshot, sender, payments, deadlines_ms, accepted_ms)
         rejections |= refusals
         drafts = [
             (
@@ -361,10 +364,12 @@ class EnvelopeReceiver:
     def _reply_to_offers(
         self, connection: Connection, sender: GatewayDescriptor, ids: Collection[bytes]
     ) -> tuple[list[AcceptedMessage], dict[bytes, RejectedMessage]]:
-        rows, replies = self._offers.read_answers(connection, sender.bank, ids)
+        rows, times_ms, replies = self._offers.read_answers(connection, sender.bank, ids)
         messages = zip(rows, interbank_store.decrypt_messages(self._vault, rows), strict=True)
         signer = sender, self._own.card, self._own.signing_key
-        return [_acknowledge(*signer, row, item) for row, item in messages if item], replies
+        return [
+            _acknowledge(*signer, row, item, times_ms[row.key]) for row, item in messages if item
+        ], replies
 
     def _build_records(
         self,
@@ -417,12 +422,16 @@ def _acknowledge(
     signing_key: Ed25519PrivateKey,
     row: Row,
     message: AnnouncedPayment | Notice,
+    accepted_ms: int = 0,
 ) -> AcceptedMessage:
-    """Return a stored message's acknowledgement, signed with the current key."""
+    """Return a stored message's acknowledgement, signed with the current key. That of an offer
+    states when the hub accepted it.
+    """
     acknowledgement = row.acknowledgement
-    if acknowledgement.signing_key != own_descriptor.signing_key:
+    if accepted_ms or acknowledgement.signing_key != own_descriptor.signing_key:
+        time_ms = accepted_ms or acknowledgement.taken_ms
         acknowledgement = sign_acknowledgement(
-            sender, own_descriptor, row.key.id, row.root, acknowledgement.taken_ms, signing_key
+            sender, own_descriptor, row.key.id, row.root, time_ms, signing_key
         )
     return AcceptedMessage(row.key.id, row.root, _get_salt(message), acknowledgement)  # type: ignore[arg-type]
 

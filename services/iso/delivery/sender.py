@@ -41,6 +41,8 @@ from tallystick.services.iso.delivery.peer_client import GatewayClient, GatewayU
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.app_header import header_to_wire
 from tallystick.services.iso.interbank.envelope import (
+    ACCEPTANCE,
+    ACKNOWLEDGEMENT,
     ANSWER,
     RESEND_REQUEST,
     AcceptedMessage,
@@ -54,6 +56,7 @@ from tallystick.services.iso.interbank.envelope import (
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.services.iso.interbank.trace_header import build_trace_headers
 from tallystick.services.iso.interbank.travel_rule import find_missing_fields
+from tallystick.services.iso.messages.instant_terms import is_instant
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
 from tallystick.services.iso.store.original_payments import read_original_subjects
@@ -223,7 +226,13 @@ class InterbankSender:
         }
         until_ms = now_ms + 2 * bounds.CLOCK_MS
         announced = [structs.replace(payment, until_ms=until_ms) for payment, _ in stored_payments]
-        results = await self._send_and_store(bank, announced, contents)
+        acceptances = {
+            row.key.id: _to_acceptance(row)
+            for row, item in zip(rows, decrypted, strict=True)
+            if item and is_instant(item[1])
+        }
+        # The original acknowledgements stay, because only they prove an acceptance in time.
+        results = await self._send_in_batches(bank, announced, contents, acceptances)
         return [_to_resend_status(results.get(message_id, _NOT_STORED)) for message_id in payments]
 
     async def close(self) -> None:
@@ -242,7 +251,11 @@ class InterbankSender:
         return results
 
     async def _send_in_batches(
-        self, bank: int, messages: Sequence[AnnouncedPayment | Notice], contents: SentContents
+        self,
+        bank: int,
+        messages: Sequence[AnnouncedPayment | Notice],
+        contents: SentContents,
+        acceptances: Mapping[bytes, Notice] = {},
     ) -> SendResults:
         """Send messages to another bank. For each, return its evidence or why delivery failed.
 
@@ -255,8 +268,10 @@ class InterbankSender:
             limit = self._batch_bytes.get(bank, bounds.BATCH_BYTES_MAX)
             sizes = list(accumulate(len(item.document) for item in messages[: bounds.PAYMENTS_MAX]))
             count = max(1, bisect_right(sizes, limit))
+            ids = _index_messages(_build_batch(messages[:count])).keys() & acceptances
+            batch = _build_batch([*messages[:count], *(acceptances[id_] for id_ in ids)])
             try:
-                results |= await self._send_batch(bank, _build_batch(messages[:count]), contents)
+                results |= await self._send_batch(bank, batch, contents)
             except (Refused, GatewayUnavailable, OperationalError) as error:
                 reason = error.detail if isinstance(error, Refused) else str(error)
                 failure = DeliveryFailure(RETRYABLE, reason)
@@ -406,6 +421,11 @@ def _to_notice(notice: OutboundNotice) -> Notice:
     message = convert_to_base_version(notice.message)
     ids = PaymentId(notice.notice), PaymentId(notice.about)
     return Notice(*ids, message.name, message.canonical, header_to_wire(message.header))
+
+
+def _to_acceptance(row: Row) -> Notice:
+    document = ACKNOWLEDGEMENT.encode(row.acknowledgement)
+    return Notice(PaymentId(row.root), PaymentId(row.key.id), ACCEPTANCE, document, None)
 
 
 def _require_content(message: Message) -> Content:

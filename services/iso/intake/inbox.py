@@ -41,7 +41,7 @@ from tallystick.services.iso.intake.file_intake import (
 )
 from tallystick.services.iso.intake.open_files import WriterState, detect_writer
 from tallystick.services.iso.messages.file_rejection import FileRejection
-from tallystick.services.iso.messages.instant_terms import is_time_critical
+from tallystick.services.iso.messages.instant_terms import URGENT_FILE_BYTES_MAX, is_time_critical
 from tallystick.services.iso.messages.payment_log import FILE_START_BYTES
 
 SCAN_INTERVAL_S: Final = 0.02
@@ -211,8 +211,10 @@ class Inbox:
     def _is_in_lane(self, file: Path) -> bool:
         if self._is_instant_lane is None:
             return True
-        if file not in self._is_critical and self._is_small(file) and (start := _read_start(file)):
-            self._is_critical[file] = is_time_critical(start)
+        size = self._stamps[file].size
+        is_unknown = file not in self._is_critical and size <= URGENT_FILE_BYTES_MAX
+        if is_unknown and (content := _read_start(file, size)):
+            self._is_critical[file] = is_time_critical(content)
         return self._is_critical.get(file, False) == self._is_instant_lane
 
     def _hold_back_recalls(self, ready_files: list[Path]) -> list[Path]:
@@ -374,9 +376,9 @@ class Inbox:
         return True
 
 
-def _read_start(file: Path) -> bytes:
+def _read_start(file: Path, size: int = FILE_START_BYTES) -> bytes:
     with suppress(OSError), file.open("rb") as stream:
-        return stream.read(FILE_START_BYTES)
+        return stream.read(size)
     return b""
 
 

@@ -11,17 +11,20 @@ from tallystick.services.iso.intake.file_intake import Intake, IntakeResult, Sma
 
 
 class InstantIntake(Intake):
-    """The intake of small, time-critical files. Set `offers` and `ordinary` before use."""
+    """The intake of time-critical files. Set `offers` and `ordinary` before use."""
 
     offers: ReceivedOffers
     ordinary: Intake
+
+    async def _begin_file(self) -> None:
+        self.is_paused = self.ordinary.is_paused
+        await super()._begin_file()
 
     async def _store_group(self, files: Sequence[SmallFile]) -> list[IntakeResult]:
         """Record the answers without storing their messages, and store the other files."""
         reports = list(map(_list_reports, files))
         if any(reports):
             await self.offers.record_answers([report for group in reports for report in group])
-        self.is_paused = self.ordinary.is_paused
         others = [file for file, group in zip(files, reports, strict=True) if not group]
         results = iter(await super()._store_group(others) if others else ())
         return [IntakeResult() if group else next(results) for group in reports]

@@ -89,6 +89,10 @@ OFFER: Final = "inst.008.001.08"
 """The name under which an instant pacs.008 is announced. Its `until_ms` is its deadline."""
 OFFER_POLL: Final = "inst.028.001.01"
 """The name of a notice that stands for the stored offer with the same id, and gets its reply."""
+ACCEPTANCE: Final = "inst.002.001.01"
+"""The name of a notice that accompanies the resent message of the instant payment `about`. Its id
+is the commitment, and its document the original acknowledgement. It gets no reply.
+"""
 AWAITS_ANSWER: Final = "the offer is stored and awaits its answer"
 OFFER_DEFERRED: Final = "the offer is not stored; send it again"
 """The texts of the two temporary replies to an offer. They are part of the protocol."""
@@ -157,6 +161,7 @@ class EnvelopeResponse(Struct, array_like=True, frozen=True, forbid_unknown_fiel
 _BATCH: Final = Codec(Batch, bounds.ENVELOPE_BYTES_MAX)
 ENVELOPE: Final = Codec(Envelope, bounds.ENVELOPE_BYTES_MAX)
 ANSWER: Final = Codec(EnvelopeResponse, bounds.ANSWER_BYTES_MAX)
+ACKNOWLEDGEMENT: Final = Codec(MessageAcknowledgement, 128)
 
 _SUITE: Final = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.AES_256_GCM)
 _ENCRYPTION_TAG: Final = Tag(b"tallystick/passed-sealed")

@@ -20,6 +20,9 @@ CLOCK_LEAD_MS_MAX: Final = 1_000
 """How far a hub's clock may be ahead of its gateway's, and that one ahead of another gateway's."""
 FINAL_WITHIN_S: Final = 10
 """The time within which both hubs normally have their final status."""
+MIXED_FILE_BYTES_MAX: Final = 32 * 1024
+URGENT_FILE_BYTES_MAX: Final = 1024 * 1024
+"""The sizes up to which a file is read ahead of others, with and without ordinary payments."""
 
 NO_ANSWER: Final = gateway_rejection_status(
     "AB05", "The payee's bank did not accept the instant payment in time."
@@ -37,7 +40,7 @@ REFUSED_TEXT: Final = "The payee's bank refused the instant payment."
 _NO_TIME: Final = gateway_rejection_status("FF01", "An instant payment requires AccptncDtTm.")
 _CHECK_TIME: Final = "Check the sender's clock and the UTC offset."
 _IN_FUTURE: Final = gateway_rejection_status("DT01", f"AccptncDtTm is in the future. {_CHECK_TIME}")
-_TOO_OLD: Final = gateway_rejection_status(
+TOO_OLD: Final = gateway_rejection_status(
     "AB06", f"AccptncDtTm is more than 7 seconds ago. {_CHECK_TIME}"
 )
 
@@ -45,6 +48,7 @@ _RESERVED_CODES: Final = ("TM01", "ED05", "AM05", "AG03")
 """The payer's gateway would take these to allow another attempt, or to concern another payment."""
 _ACCEPTANCE_TIME: Final = re.compile(rb"<AccptncDtTm>([^<]*)<")
 _INSTANT_CODE: Final = re.compile(rb">\s*INST\s*<")
+_PAYMENT_END: Final = re.compile(rb"</(?:[\w.-]+:)?(?:CdtTrfTxInf|TxInf)\s*>")
 
 
 def is_instant(message: Message) -> bool:
@@ -59,13 +63,22 @@ def is_instant_document(name: str, canonical: bytes) -> bool:
     return _get_terms(canonical).rpartition(b"<LclInstrm>")[2].startswith(b"<Cd>INST</Cd>")
 
 
+def is_urgent(message: Message) -> bool:
+    """Return whether a message is an instant payment, or may answer an offer."""
+    return is_instant(message) or message.name.startswith("pacs.002")
+
+
 def is_time_critical(file: bytes) -> bool:
     """Return whether unparsed XML seems to contain an instant payment or the answer to an offer.
     A recall never counts, because it must not overtake its payment.
     """
+    if len(file) > URGENT_FILE_BYTES_MAX:
+        return False
     text = file.replace(b"\0", b"")  # UTF-16
-    has_payment = b"FIToFICstmrCdtTrf" in text and _INSTANT_CODE.search(text) is not None
-    return (has_payment or b"FIToFIPmtStsRpt" in text) and b"FIToFIPmtCxlReq" not in text
+    count = len(_INSTANT_CODE.findall(text)) if b"FIToFICstmrCdtTrf" in text else 0
+    if not (count or b"FIToFIPmtStsRpt" in text) or b"FIToFIPmtCxlReq" in text:
+        return False
+    return len(file) <= MIXED_FILE_BYTES_MAX or len(_PAYMENT_END.findall(text)) <= count
 
 
 def read_deadline_ms(message: Message) -> int | None:
@@ -89,7 +102,7 @@ def check_deadline(message: Message, now_ms: int, clocks: int = 1) -> int | Verd
         return _NO_TIME
     if deadline_ms - SETTLE_WITHIN_MS > now_ms + clocks * CLOCK_LEAD_MS_MAX:
         return _IN_FUTURE
-    return deadline_ms if can_answer(deadline_ms, now_ms) else _TOO_OLD
+    return deadline_ms if can_answer(deadline_ms, now_ms) else TOO_OLD
 
 
 def can_answer(deadline_ms: int, now_ms: int) -> bool:

@@ -6,14 +6,17 @@ ACSC and ACWP are left out, because the difference would reveal a sanctions hit.
 from collections.abc import Iterator
 from datetime import UTC, datetime
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from tallystick.common.time_units import DAY_MS
+from tallystick.network.wire.transactions import Transfer
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.payment_messages import MessageEvent, MessageKey
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.iso.store import interbank_store, message_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Side
+from tallystick.services.iso.store.interbank_tables import HUB_CARDS
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
 
@@ -33,6 +36,12 @@ def iter_offer_events(
         if message and instant_terms.is_instant(message):
             detail = _describe_deadline(instant_terms.read_deadline_ms(message))
             yield MessageEvent(row.came_ms, "Instant payment requested", detail)
+            signed = row.signed and decode(row.signed)
+            if isinstance(signed, Transfer) and signed.settle_by_ms:
+                peers = connection.scalars(select(HUB_CARDS.c.bank))  # a marker names no payee
+                keys = [Key(Side.SENT, peer, payment.id) for peer in peers]
+                for sent in interbank_store.fetch_rows(connection, keys).values():
+                    yield MessageEvent(sent.acknowledgement.taken_ms, "Offer accepted", "")
 
 
 def iter_incoming_events(

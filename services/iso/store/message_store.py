@@ -16,6 +16,7 @@ from sqlalchemy import (
     ColumnElement,
     Connection,
     bindparam,
+    case,
     delete,
     exists,
     func,
@@ -41,7 +42,7 @@ from tallystick.services.iso.store.stored_messages import (
     decrypt_messages,
     split_subject_ids,
 )
-from tallystick.services.iso.store.tables import ANSWERS, GATEWAY, MESSAGES, State
+from tallystick.services.iso.store.tables import ANSWERS, GATEWAY, IS_URGENT, MESSAGES, State
 from tallystick.services.personal_data.tables import link_records, relink_record, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault
 
@@ -150,6 +151,7 @@ def add_messages(
             "people": b"".join(message.people),
             "sealed": message.sealed,
             "came_ms": now_ms,
+            "is_urgent": message.is_urgent or None,
             **message.tokens._asdict(),
         }
         for message in messages
@@ -169,10 +171,12 @@ def add_messages(
 def release_file(connection: Connection, file: int, due_ms: int, count: int | None = None) -> int:
     """Queue the messages of a fully validated file for processing, and return their count.
 
-    Raises `FileIncomplete` unless there are `count`, so that no file is paid in part.
+    Raises `FileIncomplete` unless there are `count`, so that no file is paid in part. Urgent
+    messages are due immediately.
     """
     statement = update(MESSAGES).where(*_unreleased_conditions(file))
-    released = connection.execute(statement.values(state=State.RELEASED, due_ms=due_ms)).rowcount
+    due = case((IS_URGENT, MESSAGES.c.came_ms), else_=due_ms)
+    released = connection.execute(statement.values(state=State.RELEASED, due_ms=due)).rowcount
     if count not in (None, released):
         raise FileIncomplete("part of a file was lost while it was stored; it must be read again")
     return released
@@ -222,14 +226,19 @@ def delete_messages(connection: Connection, keys: Sequence[bytes]) -> None:
 
 
 def read_due_messages(
-    connection: Connection, now_ms: int, count: int, busy: Iterable[int] = ()
+    connection: Connection,
+    now_ms: int,
+    count: int,
+    busy: Iterable[int] = (),
+    is_urgent: bool | None = None,
 ) -> list[MessageRow]:
     """Return the oldest messages that are due for processing, skipping those already in progress.
 
-    `count` limits the result, and `busy` lists the numbers of the messages to skip.
+    `count` limits the result, and `busy` lists the numbers of the messages to skip. `is_urgent`
+    selects one of the worker's lanes.
     """
     values = {"due_ms": now_ms, "count": count, "busy": list_row_numbers(busy)}
-    return list(map(_to_message_row, connection.execute(_DUE, values)))
+    return list(map(_to_message_row, connection.execute(_DUE[is_urgent], values)))
 
 
 def claim_due_messages(
@@ -240,6 +249,7 @@ def claim_due_messages(
     count: int,
     busy: Sequence[int],
     reserved: Sequence[int],
+    is_urgent: bool | None = None,
 ) -> list[MessageRow]:
     """Return the oldest messages that are due at `due_ms` or `reserved` for this instance, and
     hide them from other instances until `until_ms`.
@@ -248,7 +258,8 @@ def claim_due_messages(
     duplicates only within one account.
     """
     values = {"due_ms": due_ms, "count": count, "busy": list_row_numbers(busy), "account": account}
-    locked = connection.execute(_CLAIMABLE, values | {"numbers": list_row_numbers(reserved)})
+    values["numbers"] = list_row_numbers(reserved)
+    locked = connection.execute(_CLAIMABLE[is_urgent], values)
     rows = sorted(map(_to_message_row, locked), key=lambda row: row.number)
     _schedule_locked(connection, [row.number for row in rows], until_ms)
     return rows
@@ -482,12 +493,14 @@ _OLDEST: Final = (
     .order_by(MESSAGES.c.due_ms, MESSAGES.c.number)
     .limit(bindparam("count"))
 )
-_DUE: Final = _OLDEST.where(_IS_DUE)
-_CLAIMABLE: Final = (
-    _OLDEST.where(_IS_DUE | _HAS_NUMBER, MESSAGES.c.due_ms.is_not(None))
+_LANES: Final = {None: _OLDEST, True: _OLDEST.where(IS_URGENT), False: _OLDEST.where(~IS_URGENT)}
+_DUE: Final = {lane: query.where(_IS_DUE) for lane, query in _LANES.items()}
+_CLAIMABLE: Final = {
+    lane: query.where(_IS_DUE | _HAS_NUMBER, MESSAGES.c.due_ms.is_not(None))
     .where(exists().where(GATEWAY.c.account == bindparam("account")))
     .with_for_update(skip_locked=True, of=MESSAGES)
-)
+    for lane, query in _LANES.items()
+}
 _IDENTITIES: Final = select(MESSAGES.c.number, MESSAGES.c.file)
 _NUMBERS: Final = _IDENTITIES.add_columns(MESSAGES.c.key).where(_HAS_KEY)
 _LOCK: Final = _IDENTITIES.order_by(MESSAGES.c.number).with_for_update(of=MESSAGES)

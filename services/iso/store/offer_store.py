@@ -13,7 +13,7 @@ from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.messages.instant_terms import ANSWER_MARGIN_MS
 from tallystick.services.iso.messages.payment_status import REJECTED
-from tallystick.services.iso.store.interbank_store import Key, decode_key
+from tallystick.services.iso.store.interbank_store import Key, Side, decode_key
 from tallystick.services.iso.store.interbank_tables import IS_OPEN_OFFER, OFFERS, PASSED
 from tallystick.services.iso.store.outbox_store import OutboxEntry
 from tallystick.services.personal_data.person_keys import KEY_LIST, batched
@@ -70,6 +70,13 @@ def fetch_offers(connection: Connection, keys: Iterable[Key]) -> dict[Key, Offer
         for batch in batched(key.raw for key in keys)
         for raw, *values in connection.execute(_BY_KEYS, {"keys": batch})
     }
+
+
+def has_offers_from(connection: Connection, bank: int) -> bool:
+    """Return whether a bank has ever offered a payment."""
+    first, last = (Key(Side.RECEIVED, bank, byte * 32).raw for byte in (b"\0", b"\xff"))
+    query = select(OFFERS.c.key).where(OFFERS.c.key.between(first, last))
+    return connection.scalar(query.limit(1)) is not None
 
 
 def list_open_offers(

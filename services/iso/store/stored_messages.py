@@ -13,6 +13,7 @@ import msgspec
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import Content, Header
 from tallystick.services.iso.messages.data_subjects import SubjectsByUetr, resolve_data_subjects
+from tallystick.services.iso.messages.instant_terms import is_urgent
 from tallystick.services.iso.messages.message_ids import (
     PAYMENT_CONTENT_TYPES,
     derive_message_key,
@@ -53,6 +54,7 @@ class NewMessage:
     people: tuple[PersonId, ...]
     sealed: bytes
     tokens: SearchTokens
+    is_urgent: bool
 
 
 def encrypt_messages(
@@ -72,6 +74,7 @@ def encrypt_messages(
             subject_ids,
             data,
             compute_search_tokens(vault, message),
+            is_urgent(message),
         )
         for message, subject_ids, data in zip(messages, subjects, sealed, strict=True)
     ]

@@ -6,7 +6,7 @@ Any change requires a migration in `services/books/database/store/migrations/ver
 from enum import IntEnum
 from typing import Final
 
-from sqlalchemy import Column, Index, Integer, LargeBinary, SmallInteger, String, Table
+from sqlalchemy import Boolean, Column, Index, Integer, LargeBinary, SmallInteger, String, Table
 
 from tallystick.services.iso.store.search_tokens import SearchTokens, token_columns
 from tallystick.services.personal_data.tables import NUMBER, STORE
@@ -39,6 +39,7 @@ MESSAGES: Final = Table(
     Column("came_ms", NUMBER, nullable=False),
     Column("due_ms", NUMBER),
     *token_columns(),
+    Column("is_urgent", Boolean),
 )
 """Received messages, in order of arrival.
 
@@ -47,11 +48,15 @@ MESSAGES: Final = Table(
 - `signed`: the signed transaction, exactly as first submitted.
 - `due_ms`: when to process the message next, or NULL if nothing is scheduled. An instance claims a
   message by moving this forward.
+- `is_urgent`: true if `instant_terms.is_urgent`, and otherwise NULL.
 """
 for _name in SearchTokens._fields:
     Index(f"iso_messages_{_name}", MESSAGES.c[_name])
 _OPEN: Final = MESSAGES.c.due_ms.is_not(None)
 Index("iso_messages_due", MESSAGES.c.due_ms, sqlite_where=_OPEN, postgresql_where=_OPEN)
+IS_URGENT: Final = MESSAGES.c.is_urgent.is_not(None)
+_URGENT: Final = _OPEN & IS_URGENT
+Index("iso_messages_urgent", MESSAGES.c.due_ms, sqlite_where=_URGENT, postgresql_where=_URGENT)
 _CHECKED: Final = MESSAGES.c.state == int(State.CHECKED)
 Index("iso_messages_checked", MESSAGES.c.file, sqlite_where=_CHECKED, postgresql_where=_CHECKED)
 

@@ -81,6 +81,8 @@ class UnusedIds:
 class GatewayHarness:
     """A gateway on one store. `start` simulates a new process."""
 
+    has_urgent_lane = False
+
     def __init__(self, folder: Path, database: Database, zone: tzinfo = UTC) -> None:
         self.folder, self.database = folder, database
         self.payments = FakePaymentProcessor()
@@ -126,6 +128,7 @@ class GatewayHarness:
             self,
             clock,
             self.shared_account,
+            self.has_urgent_lane,
         )
         self.worker = GatewayWorker(parts, open_after_ms=30_000)
         self.inbox = Inbox(self.folder / "in", self.intake, self.answers, self.worker.accept)

@@ -6,6 +6,7 @@ import asyncio
 import math
 import shutil
 import threading
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -25,6 +26,7 @@ from tallystick.wallet.transport.endpoints import Silent
 from tests.books.hub_customers import ERIKA, make_order, open_hub_bank
 from tests.unit.network.iso20022.samples import UETR, sample_document
 from tests.unit.services.iso.harness import GatewayHarness, Killed, make_uetrs, payment_xml
+from tests.unit.services.iso.instant_samples import build_answer, build_instant
 from tests.work_counts import count_work
 
 IDENTITY = Identity(1, b"a" * 20)
@@ -71,6 +73,22 @@ async def start_stalled_upload(instance, texts):
     task = asyncio.create_task(instance.take(*texts))
     assert await asyncio.to_thread(stalled.wait, 120)
     return task, resume
+
+
+async def test_urgent_messages_are_claimed_and_taken_over_in_their_own_lane(instances):
+    async def claim(instance, is_urgent):
+        return [row.name[:8] for row in await instance.worker._select_batch(is_urgent)]
+
+    first, second = instances
+    for instance in instances:
+        instance.worker._parts = replace(instance.worker._parts, has_urgent_lane=True)
+    text = f"<All>{''.join(PAYMENTS)}{build_instant(UETR, first.now_ms)}{build_answer(UETR)}</All>"
+    first.worker.accept(await first.intake.ingest_file([text.encode()], is_request=True))
+    assert await claim(first, True) == ["pacs.008", "pacs.002"]
+    assert await claim(second, True) == []
+    second.now_ms += worker.CLAIM_MS
+    assert await claim(second, False) == ["pacs.008"] * len(PAYMENTS)
+    assert await claim(second, True) == ["pacs.008", "pacs.002"]
 
 
 async def test_racing_instances_store_pay_and_answer_each_message_once(instances):

@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-from dataclasses import replace
 
 import pytest
 
@@ -13,7 +12,14 @@ from tallystick.services.iso import scheduler, worker
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.store import message_store
 from tests.unit.network.iso20022.samples import sample_document
-from tests.unit.services.iso.harness import SETTLED, make_uetrs, payment_xml, running_gateway
+from tests.unit.services.iso.harness import (
+    SETTLED,
+    GatewayHarness,
+    make_uetrs,
+    payment_xml,
+    running_gateway,
+)
+from tests.unit.services.iso.instant_samples import build_instant
 from tests.work_counts import count_work
 
 CAPACITY = 4
@@ -22,6 +28,7 @@ CAPACITY = 4
 @pytest.fixture
 async def gateway(tmp_path, monkeypatch):
     monkeypatch.setattr(scheduler, "ADMITTED_MAX", CAPACITY)
+    monkeypatch.setattr(GatewayHarness, "has_urgent_lane", True)
     database = open_database(f"sqlite:///{tmp_path / 'books.sqlite'}")
     async with running_gateway(tmp_path, database) as harness:
         yield harness
@@ -110,19 +117,26 @@ async def test_messages_collect_until_the_previous_batch_has_outcomes(gateway, b
         assert (await batches.get())[0] == 3
 
 
-async def test_urgent_payment_and_its_retry_pass_a_full_worker(gateway, batches, monkeypatch):
+@pytest.mark.parametrize("source", ["request", "large file", "earlier process"])
+async def test_urgent_payment_and_its_retry_pass_a_full_worker(
+    gateway, batches, monkeypatch, source
+):
     monkeypatch.setattr(scheduler, "IN_PROGRESS_MAX", 2)
     monkeypatch.setattr(worker, "FIRST_RECHECK_MS", 0)
-    gateway.worker._parts = replace(gateway.worker._parts, is_urgent=lambda _: True)
-    urgent, *bulk = map(payment_xml, make_uetrs(6))
+    uetr, *others = make_uetrs(7)
+    urgent, bulk = build_instant(uetr, gateway.now_ms), list(map(payment_xml, others))
     async with asyncio.timeout(120):
         gateway.worker.accept(await gateway.take(*bulk[:2]))
         await batches.get()
-        gateway.worker.accept(await gateway.take(*bulk[2:]))
-        result = await post(gateway, urgent)
+        gateway.worker.accept(await gateway.take(*bulk[2:-1]))
+        if source == "earlier process":
+            result = await gateway.intake.ingest_request(urgent.encode())
+        else:
+            padding = " " * 40_000 * (source == "large file")
+            result = await post(gateway, f"<All>{urgent}{bulk[-1]}{padding}</All>")
         for verdict in Verdict(PENDING), SETTLED:
             size, status = await batches.get()
             assert size == 1
             status.set_result(verdict)
-        (response,) = await gateway.answers.wait_for_final_responses(result.numbers, 120)
+        (response,) = await gateway.answers.wait_for_final_responses(result.numbers[:1], 120)
     assert b"ACSC" in response

@@ -10,12 +10,14 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
+from msgspec import structs
 from sqlalchemy import delete, update
 
 from tallystick.network.iso20022.message_proof import verify_message
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.proofs.verifier import Verifier
+from tallystick.services.books.compliance.restores.reopening import reopen_decisions
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.gap_tables import Gap
 from tallystick.services.iso.delivery.inbound_delivery import RECALL_RETRY_MS
@@ -25,7 +27,14 @@ from tallystick.services.iso.delivery.offer_sender import OfferSender
 from tallystick.services.iso.delivery.sender import OutboundNotice
 from tallystick.services.iso.inquiries.payment_finder import FoundPayment
 from tallystick.services.iso.inquiries.responder import InquiryHandler
-from tallystick.services.iso.interbank.envelope import AWAITS_ANSWER, OFFER_DEFERRED
+from tallystick.services.iso.interbank.envelope import (
+    ACCEPTANCE,
+    ACKNOWLEDGEMENT,
+    AWAITS_ANSWER,
+    OFFER_DEFERRED,
+    Notice,
+    sign_acknowledgement,
+)
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.routing import DirectoryRouter
@@ -282,6 +291,11 @@ async def test_offer_is_never_acknowledged_under_its_plain_name(banks):
         (reply,) = await payment.alder.sender.hand_over(BIRCH, [payment.outbound])
         assert reply.code == "AB05"
         await lose_messages(payment.birch)
+    ordinary = parse_single_message(sample_document().replace(UETR, payment.uetr))
+    (reply,) = await payment.alder.sender.hand_over(
+        BIRCH, [replace(payment.outbound, message=ordinary)]
+    )
+    assert reply.code == "AB05"
 
 
 async def test_timely_payment_without_a_recorded_answer_is_booked(banks):
@@ -302,6 +316,50 @@ async def test_restore_that_loses_offers_changes_no_outcome(banks):
     assert await unpaid.investigate("BANKFRPP", "BANKDEFF") is None  # its own payment
     await paid.birch.lost_messages.recover()
     assert await paid.fetch() == ["ACSC", "received"]
+    await lose_offers(paid.birch)
+    paid.birch.renew_descriptor(2)
+    await paid.alder.sender.resend(BIRCH, [paid.key.id], paid.ledger.now_ms)
+    assert await paid.fetch() == ["ACSC", "received"]
+
+
+@pytest.mark.parametrize("proof", ["none", "other key", "other time"])
+async def test_lost_offer_that_was_paid_despite_its_refusal_stays_unapplied(banks, proof):
+    alder, birch = banks
+    await (payment := Payment(banks)).offer()
+    await payment.answer("RJCT", "AC04")
+    payment.pay()
+    payment.seal(1)
+    assert await payment.fetch() == ["RJCT AC04"]
+    (row,) = (await birch.database.read(interbank_store.fetch_rows, [payment.key])).values()
+    ((announced, message),) = interbank_store.decrypt_payments(birch.vault, [row])
+    terms = alder.card, structs.replace(alder.card, bank=BIRCH), row.key.id, row.root, 1
+    forged = sign_acknowledgement(*terms, alder.sender._own.signing_key)
+    if proof == "other time":
+        forged = structs.replace(row.acknowledgement, taken_ms=1)
+    notice = Notice(row.root, row.key.id, ACCEPTANCE, ACKNOWLEDGEMENT.encode(forged), None)
+    for _ in range(2):  # the second time, it shows the acknowledgement of its first resend
+        await lose_offers(birch)
+        await alder.sender.resend(BIRCH, [row.key.id], payment.ledger.now_ms)
+        items = [announced] if proof == "none" else [announced, notice]
+        await alder.sender._send_and_store(BIRCH, items, {row.key.id: (message.content, ())})
+        assert (await payment.fetch(), await payment.investigate()) == ([], "PDNG")
+        assert await birch.database.read(find_withheld, BIRCH, [row.key]) == {row.key: False}
+
+
+@pytest.mark.parametrize("loss", ["restore", "unnoticed failover"])
+async def test_lost_rejected_offer_is_refused_as_an_ordinary_payment(banks, loss):
+    alder, birch = banks
+    await (payment := Payment(banks)).offer()
+    payment.seal(1)
+    assert await payment.fetch() == ["RJCT AB05"]
+    await lose_offers(birch)
+    if loss == "restore":
+        await birch.database.write(reopen_decisions, birch.vault, payment.ledger.now_ms)
+    else:
+        await Payment(banks).offer()
+    plain = replace(payment.outbound, until_ms=payment.ledger.now_ms + 600_000)
+    old, new = await alder.sender.hand_over(BIRCH, [plain, Payment(banks).outbound])
+    assert (old.code, type(new)) == ("AB06", bytes)
 
 
 def add_transaction_id(text):

@@ -48,7 +48,9 @@ def remove_index(connection) -> None:
             connection.execute(sql(f"ALTER TABLE {table} DROP COLUMN {column}"))
     for column in ("screened_ms", "delivered_ms"):
         connection.execute(sql(f"ALTER TABLE passed_messages DROP COLUMN {column}"))
-    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'iso_former_accounts'"))
+    connection.execute(sql("DROP INDEX iso_messages_urgent"))
+    connection.execute(sql("ALTER TABLE iso_messages DROP COLUMN is_urgent"))
+    connection.execute(sql("DELETE FROM kept_version WHERE version_num = 'urgent_messages'"))
     connection.execute(sql("INSERT INTO kept_version VALUES ('iso_gateway'), ('passed1')"))
 
 

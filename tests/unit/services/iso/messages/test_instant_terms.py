@@ -1,5 +1,8 @@
 """Which messages are instant, when they expire, and which calendars allow them at all hours."""
 
+from types import SimpleNamespace
+
+from tallystick.cli.bank import instant_checks
 from tallystick.cli.bank.instant_checks import has_closed_hours
 from tallystick.network.proofs.business_calendar import NO_CALENDAR, CalendarRecord
 from tallystick.network.wire.transactions.queues import BusinessDay
@@ -44,10 +47,34 @@ def test_recalls_and_ordinary_payments_keep_their_order():
         build_answer(UETR),
         sample_document(),
         PAYMENT + sample_document("camt.056.001.08"),
+        PAYMENT * 100,
+        build_answer(UETR) * 100,
+        PAYMENT * 100 + sample_document(),
+        PAYMENT * 1_000,
     )
     for encoding in ("utf-8", "utf-16"):
         lanes = [instant_terms.is_time_critical(text.encode(encoding)) for text in texts]
-        assert lanes == [True, True, False, False]
+        assert lanes == [True, True, False, False] * 2
+
+
+def test_bank_check_warns_of_closed_hours_shared_folders_and_slow_idle_blocks(monkeypatch):
+    closed = CalendarRecord(1, 0, (BusinessDay(1, 10, 19, 20, 20),), 1, bytes(20), bytes(32))
+    calendars = {"EUR": NO_CALENDAR, "USD": closed}
+    monkeypatch.setattr(instant_checks, "load_current_calendar", lambda _, code: calendars[code])
+
+    def check(code="EUR", instance="a", deliver_to="folder", idle_block_ms=2_000):
+        genesis = SimpleNamespace(parameters=SimpleNamespace(idle_block_ms=idle_block_ms))
+        snapshot = SimpleNamespace(genesis=genesis, as_of=SimpleNamespace(time_ms=15))
+        assets = [SimpleNamespace(code=code)]
+        settings = SimpleNamespace(asset=assets, instance=instance, deliver_to=deliver_to)
+        return [item.message for item in instant_checks.check_instant_payments(snapshot, settings)]
+
+    assert check() == check(instance="ab", deliver_to="https") == []
+    assert check(" usd") == ["Payments in USD are rejected outside its business hours."]
+    assert check(instance="ab") == ["An offer can appear in any instance's folder."]
+    assert check(idle_block_ms=2_500) == [
+        "On an idle network, an offer's rejection can be 2.5 s late."
+    ]
 
 
 def test_calendar_must_have_no_gap_and_no_early_cutoff():
