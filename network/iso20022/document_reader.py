@@ -6,7 +6,8 @@ memory.
 
 from typing import Final
 
-from tallystick.network.iso20022 import amounts, bounds, identifier_codes, value_builder
+from tallystick.network.card_numbers import holds_card_number, mask_card_numbers
+from tallystick.network.iso20022 import amounts, bounds, value_builder
 from tallystick.network.iso20022.business_rules import (
     PAYMENT_AMOUNT_PATHS,
     RULES,
@@ -115,7 +116,7 @@ class DocumentReader:
             if not element.children:
                 text = "".join(self._texts)
                 self._texts.clear()
-                if self.root.tag == "Document" and identifier_codes.holds_card_number(text):
+                if self.root.tag == "Document" and holds_card_number(text):
                     self.record_error(self._current_path(), text, CARD_RULE, element.line)
                 self.writer.text(text)
             self._check_no_text(element)
@@ -163,9 +164,7 @@ class DocumentReader:
         if len(self.errors) == bounds.FAULTS_MAX:
             self.omitted_errors += 1
             return
-        display_value = (
-            None if value is None else truncate_value(identifier_codes.mask_card_numbers(value))
-        )
+        display_value = None if value is None else truncate_value(mask_card_numbers(value))
         self.errors.append(Fault(element, display_value, rule, line, structural))
 
     def _current_path(self) -> str:

@@ -13,6 +13,7 @@ from datetime import date
 from functools import cache
 from typing import Final
 
+from tallystick.network.card_numbers import holds_card_number
 from tallystick.network.iso20022 import identifier_codes
 
 FREE_TEXT_LENGTH: Final = 70
@@ -46,7 +47,7 @@ def _make_pattern_rule(pattern: str, description: str) -> Rule:
 
 
 def _find_card_number_error(text: str) -> str | None:
-    if identifier_codes.holds_card_number(text):
+    if holds_card_number(text):
         return CARD_RULE
     return None
 

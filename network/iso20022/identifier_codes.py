@@ -9,25 +9,6 @@ import re
 import unicodedata
 from typing import Final
 
-from tallystick.network.card_numbers import holds_card_number, mask_card_numbers
-
-__all__ = [
-    "COUNTRIES",
-    "CURRENCIES",
-    "CURRENCIES_PAST",
-    "find_bic_error",
-    "find_country_error",
-    "find_currency_error",
-    "find_iban_error",
-    "find_lei_error",
-    "holds_card_number",
-    "mask_card_numbers",
-    "mod_97",
-    "normalize_bic",
-    "parse_free_form_bic",
-]
-
-
 _TYPED_BIC: Final = re.compile(
     r"(?:(?:BIC|SWIFT)(?:[ /-](?:BIC|SWIFT|CODE))?[ :]+)??"
     r"([A-Z0-9]{4})[ .-]*([A-Z]{2})[ .-]*([A-Z0-9]{2})(?:[ .-]*([A-Z0-9]{3}))?"

@@ -104,11 +104,6 @@ class PageRequest:
         return self.request[_TEMPLATE_VALUES]
 
     @property
-    def own_account(self) -> bytes | None:
-        account: bytes | None = self.template_values["own_account"]
-        return account
-
-    @property
     def path_account(self) -> AccountId:
         """The account in the request's path. Raises `Refused` if it is malformed."""
         return parse_account(self.request.match_info["account"])

@@ -6,6 +6,7 @@ import re
 
 import pytest
 
+from tallystick.network.card_numbers import holds_card_number
 from tallystick.network.iso20022 import bounds, identifier_codes
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, Initiation
@@ -188,7 +189,7 @@ def test_errors_beyond_limit_are_only_counted() -> None:
     ],
 )
 def test_card_numbers_are_detected_without_false_positives(text: str, holds: bool) -> None:
-    assert identifier_codes.holds_card_number(text) is holds
+    assert holds_card_number(text) is holds
 
 
 @pytest.mark.parametrize(
