@@ -6,9 +6,10 @@ same as one that a hit holds back. `services.fraud.screening.incoming_payments` 
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple, TypeVar
+from functools import cache
+from typing import Any, Final, NamedTuple, TypeVar
 
-from sqlalchemy import ColumnElement, Connection, exists, select, update
+from sqlalchemy import ColumnElement, Connection, Select, bindparam, exists, select, update
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -293,20 +294,7 @@ def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> d
     if not keys:
         return {}
     digest = read_current_digest(connection, bank)
-    is_clear = REQUESTS.c.is_clear.is_(True) & REQUESTS.c.lists.is_not_distinct_from(digest)
-    is_stopped_in_outbox = (PASSED.c.state == int(State.QUEUED)) & ~is_clear
-    is_undecided: ColumnElement[bool] = PASSED.c.state.in_(
-        [int(State.PENDING), int(State.DISPUTED)]
-    )
-    if not holds_back_hits(connection, bank):
-        is_undecided &= exists().where(OFFERS.c.key == PASSED.c.key)  # it may be late or refused
-        is_stopped_in_outbox &= REQUESTS.c.key.is_not(None)
-    query = (
-        select(PASSED.c.key, PASSED.c.until_ms, PASSED.c.state)
-        .add_columns(REQUESTS.c.position, REQUESTS.c.is_clear)
-        .outerjoin(REQUESTS, REQUESTS.c.commitment == PASSED.c.root)
-        .where((PASSED.c.state == int(State.WITHHELD)) | is_undecided | is_stopped_in_outbox)
-    )
+    query = _select_withheld(holds_back_hits(connection, bank))
     return {
         interbank_store.decode_key(row.key): (
             (row.position is None or bool(row.is_clear))
@@ -314,8 +302,28 @@ def find_withheld(connection: Connection, bank: int, keys: Collection[Key]) -> d
             and row.state != State.DISPUTED
         )
         for batch in batched(key.raw for key in keys)
-        for row in connection.execute(query.where(PASSED.c.key.in_(batch)))
+        for row in connection.execute(query, {"digest": digest, "keys": batch})
     }
+
+
+@cache
+def _select_withheld(is_holding_back: bool) -> Select[Any]:
+    digest = bindparam("digest", type_=REQUESTS.c.lists.type)
+    is_clear = REQUESTS.c.is_clear.is_(True) & REQUESTS.c.lists.is_not_distinct_from(digest)
+    is_stopped_in_outbox = (PASSED.c.state == int(State.QUEUED)) & ~is_clear
+    is_undecided: ColumnElement[bool] = PASSED.c.state.in_(
+        [int(State.PENDING), int(State.DISPUTED)]
+    )
+    if not is_holding_back:
+        is_undecided &= exists().where(OFFERS.c.key == PASSED.c.key)  # it may be late or refused
+        is_stopped_in_outbox &= REQUESTS.c.key.is_not(None)
+    return (
+        select(PASSED.c.key, PASSED.c.until_ms, PASSED.c.state)
+        .add_columns(REQUESTS.c.position, REQUESTS.c.is_clear)
+        .outerjoin(REQUESTS, REQUESTS.c.commitment == PASSED.c.root)
+        .where((PASSED.c.state == int(State.WITHHELD)) | is_undecided | is_stopped_in_outbox)
+        .where(PASSED.c.key.in_(KEY_LIST))
+    )
 
 
 def is_return_allowed(

@@ -134,3 +134,5 @@ def test_hit_shows_every_role_of_its_party(gateway):
     (hit,) = _group_alerts_by_hit(msgspec.convert(gateway.bank.read_json(f"/v1{path}"), _Case))
     roles = "ultimate debtor, initiating party, remittance text, ultimate creditor"
     assert HitFact("Role", roles) in hit.facts
+    shown = re.search(r"Role (.*?) Found", " ".join(gateway.bank.sign_in().open(path).text.split()))
+    assert set(shown[1].split(", ")) == set(roles.split(", "))

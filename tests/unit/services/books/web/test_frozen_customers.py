@@ -19,6 +19,7 @@ from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, re
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
+from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.personal_data.identifiers import iter_same_accounts
 from tests.books.hub_customers import BAKER, ERIKA, MAX, OWN_AGENT, make_order, serve_hub_bank
@@ -80,6 +81,8 @@ def test_ledger_restriction_stops_the_spelling_that_the_directory_lacks(bank, ha
     ids = [order.id for order in orders]
     frozen = run(bank.books.run_query(find_frozen_payments, bank.vault, ALDER, ids))
     assert frozen == {ids[0]: {holder.account}}
+    router = DirectoryRouter(bank.books, bank.vault, ALDER, int, OWN_AGENT)
+    assert f"iban:{iban}" in router._debtor_identifiers(orders[0].message)
 
 
 def test_equal_numbers_at_different_banks_are_different_accounts():
