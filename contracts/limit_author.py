@@ -11,6 +11,7 @@ The ledger compares accounts and keys. It cannot tell whether two keys belong to
 from msgspec.structs import replace
 
 from tallystick.contracts.attestations import is_endorsed
+from tallystick.contracts.key_origins import read_key_origin
 from tallystick.contracts.roles import (
     get_bank_role_holder,
     get_limit_author,
@@ -36,15 +37,26 @@ def update_notice_for_role_changes(
     """Start or end the notice period if a validated change assigns or vacates `limit-author`.
 
     With the author's endorsement, the change applies immediately. Otherwise the author must still
-    endorse changes of limits for a full notice period.
+    endorse changes of limits for a full notice period. From level 9, that also applies if the new
+    author's bank has recently replaced its keys, because the endorsement names only its account.
     """
-    if all(role.role != LIMIT_AUTHOR for role in transaction.roles):
+    holder = next((role.holder for role in transaction.roles if role.role == LIMIT_AUTHOR), None)
+    if holder is None:
         return
     author = get_limit_author(working_set, bank)
-    if author is None or is_endorsed(working_set, transaction, author):
+    if author is None or (
+        is_endorsed(working_set, transaction, author) and not _has_new_keys(working_set, holder)
+    ):
         working_set.delete(scoped_role_key(bank, OUTGOING_AUTHOR))
     else:
         _start_notice_period(working_set, transaction, bank, author)
+
+
+def _has_new_keys(working_set: WorkingSet, holder: bytes) -> bool:
+    if not working_set.level.separates_duties:
+        return False
+    replaced_ms = read_key_origin(working_set, holder).replaced_by_bank_ms
+    return replaced_ms > 0 and working_set.time_ms < replaced_ms + AUTHOR_NOTICE_MS
 
 
 def update_notice_for_new_keys(

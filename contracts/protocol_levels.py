@@ -122,7 +122,7 @@ class Level(Struct, array_like=True, frozen=True):
     """Whether an account can name the keys that may use its signing limits."""
     separates_duties: bool = False
     """Whether dual approval covers restrictions and links (see
-    `tallystick.contracts.second_approvals`).
+    `tallystick.contracts.second_approvals`), and new keys delay a handover (`limit_author`).
     """
     blocks_only_funded: bool = False
     """Whether a hit on an unfunded payment blocks nothing on a bank's own account."""
@@ -306,7 +306,7 @@ _LEVEL_9: Final = replace(
         ("open-approvals", 1),
         ("recovered", 1),
     ),
-    golden="65b4a897292685f0b3fa7cdf482914ad26e5dc12ee576b7aa2ff61a45fb65c6c",
+    golden="267129efc7697fd18a8961d698acc17b5f0fedf3ce1266508b51b1e5760d9194",
     names_signers=True,
     separates_duties=True,
     blocks_only_funded=True,

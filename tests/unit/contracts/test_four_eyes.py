@@ -13,8 +13,8 @@ MISSING = "ENDORSEMENT_MISSING"
 class LimitOwner:
     """Alder Bank or the network, with a limit author and another account that root controls."""
 
-    def __init__(self, for_bank: bool) -> None:
-        self.s = s = Scenario(4)
+    def __init__(self, for_bank: bool, level: int = 4) -> None:
+        self.s = s = Scenario(level)
         self.for_bank, self.root = for_bank, s.alder if for_bank else s.governor
         self.author, self.puppet = s.open(self.root, self.root, first_key=80)
         s.expect(self.assign_author(self.author))
@@ -64,6 +64,25 @@ def test_outgoing_author_can_endorse_and_end_notice_period(owner: LimitOwner) ->
         MISSING,
         "SETTLED",
     ]
+
+
+@pytest.mark.parametrize("for_bank", [True, False])
+@pytest.mark.parametrize(
+    ("level", "age_ms", "is_immediate"),
+    [(8, 1_000, True), (9, AUTHOR_NOTICE_MS - 1, False), (9, AUTHOR_NOTICE_MS, True)],
+)
+def test_handover_waits_if_root_replaced_the_new_authors_keys(
+    for_bank, level, age_ms, is_immediate
+):
+    owner = LimitOwner(for_bank, level)
+    s, since_ms = owner.s, owner.s.now_ms
+    s.expect(s.rekey(owner.puppet, by=owner.root))
+    owner.advance_time(since_ms, age_ms)
+    handover = owner.assign_author(owner.puppet)
+    s.expect(s.endorse(owner.author, handover), handover)
+    assert owner.change(owner.author) == (MISSING if is_immediate else "SETTLED")
+    owner.advance_time(s.now_ms, AUTHOR_NOTICE_MS)
+    assert owner.change(owner.puppet) == "SETTLED"
 
 
 def test_rule_author_can_rotate_own_keys_without_notice_period(owner: LimitOwner) -> None:

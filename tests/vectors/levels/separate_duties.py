@@ -297,6 +297,16 @@ def deny_late_network_hits(builder: HistoryBuilder | int) -> None:
     s.expect(s.assign_role(s.governor, "screening", NO_ACCOUNT))
 
 
+def hand_over_to_rekeyed_author(builder: HistoryBuilder | int) -> None:
+    """An endorsed handover is not immediate if the root account has replaced the new keys."""
+    s = DutyScenario(builder, 77)
+    s.expect(s.assign_bank_role(s.root, "limit-author", s.suspect))
+    handover = s.assign_bank_role(s.root, "limit-author", s.spare)
+    s.expect(s.endorse(s.suspect, handover), s.rekey(s.spare, by=s.root), handover)
+    change = s.set_limits(s.root, for_bank=True)
+    s.expect(s.endorse(s.suspect, change), change)
+
+
 SCENARIOS = (
     pay_with_named_keys,
     lift_with_two_people,
@@ -308,4 +318,5 @@ SCENARIOS = (
     block_credit_after_new_seed,
     contain_thief_after_recovery,
     deny_late_network_hits,
+    hand_over_to_rekeyed_author,
 )
