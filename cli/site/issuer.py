@@ -79,6 +79,11 @@ def rotate_issuer(
     for name in pending:
         problem = "refuses the new tokens" if statuses[name] == 401 else "has not seen the new key"
         lines.append(f"warning: {name} {problem}, and may still accept the old key's tokens")
+    if not grace_hours:
+        lines.append(
+            "After a theft, have each other party that accepts your tokens copy tokens/jwks.json "
+            "into `keys` in issuers.toml. Otherwise a server that loses its data trusts the old key."
+        )
     print_result(as_json, {"kid": key.kid, "tokens": names, "pending": pending}, *lines)
 
 

@@ -748,7 +748,8 @@ def test_bank_with_an_observer_is_restored_without_its_removed_people(
     with beta.running("--node"):
         assert list(map(beta.request_status, tokens)) == [401, 401, 200]
 
-    run("network", "rotate-issuer", "--folder", beta.folder, "--grace-hours=0")
+    rotation = run("network", "rotate-issuer", "--folder", beta.folder, "--grace-hours=0")
+    assert "copy tokens/jwks.json into `keys`" in rotation.output
     report = beta.set_up("--reappoint", *beta.unlock("Anna Meier"))
     assert re.findall(r"This adds (\w+)", str(report["plan"])) == ["Ben", "Dev"]
     assert "rotate-issuer" not in str(report["warnings"])

@@ -366,6 +366,11 @@ def describe_plan(plan: Plan) -> list[str]:
         f"Reports: {', '.join(reporters)}. No final payment is lost if at least {required} of "
         f"these {len(reporters)} reported truthfully, from a disk that was not rolled back."
     )
+    if len(reporters) == required:
+        lines.append(
+            "Warning: this is the minimum, so one false report can hide a final block. Before you "
+            f"apply the plan, check that no bank has a receipt above block {plan.tip_height:,}."
+        )
     if plan.genesis.engine == "raft":
         lines.append("Under Raft, that also requires that no reporter invented a log.")
     lines += _describe_retired_keys(plan.members, plan.reporters, plan.signed_reports)

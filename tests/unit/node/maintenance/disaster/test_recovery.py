@@ -85,6 +85,13 @@ def test_recovery_plan_requires_enough_distinct_reports(network):
         network.plan(report, report)
 
 
+def test_plan_warns_if_it_has_no_spare_report(network):
+    network.stop_all()
+    reports = [network.freeze(node) for node in range(3)]
+    assert "can hide a final block" in " ".join(describe_plan(network.plan(*reports[:2])))
+    assert "can hide" not in " ".join(describe_plan(network.plan(*reports)))
+
+
 def test_plan_refuses_changed_and_misattributed_reports(network):
     network.stop_all()
     first, second = network.freeze(0), network.freeze(1)
