@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from sqlalchemy import Connection, inspect
 
@@ -30,6 +30,7 @@ from tallystick.services.books.compliance.screening.policy import Policy
 from tallystick.services.books.compliance.screening.signed_log import read_policy
 from tallystick.services.books.config import BooksConfig, database_url, load_config
 from tallystick.services.db.connections import Database
+from tallystick.services.db.session_monitor import is_earlier_release_connected
 from tallystick.services.fraud.screening import embargoes, list_import
 from tallystick.services.fraud.screening.entries import (
     SanctionsList,
@@ -46,6 +47,9 @@ from tallystick.services.personal_data.payee_entry import Payee, build_payee
 from tallystick.services.personal_data.vault import Vault, open_vault
 
 T = TypeVar("T")
+
+_NEW_SETTINGS: Final = "four_eyes instant payment_id schedule_orders structured_addresses"
+"""The settings that a running instance of the previous release would disregard."""
 
 
 @dataclass(slots=True)
@@ -121,6 +125,10 @@ async def open_store(context: SetupContext, url: str) -> AsyncIterator[Store]:
                     "the old one; first restore a `tallystick books backup` into it, or run "
                     "`tallystick bank move-database` to move from SQLite to PostgreSQL"
                 )
+            if store.is_ready and await store.database.write(is_earlier_release_connected):
+                problem = "cannot be set while a service runs an earlier release; upgrade it first"
+                for name in filter(partial(getattr, context.settings), _NEW_SETTINGS.split()):
+                    context.file.report(name, problem)
         yield store
     finally:
         await store.database.close()

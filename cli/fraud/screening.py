@@ -60,7 +60,8 @@ _IMPORTED = (
 )
 _FREEZE_PENDING = (
     "A freeze is not in force yet: a payment of a frozen customer may still settle. If this lasts, "
-    "check that the gateway and the fraud service are running."
+    "check that the gateway and the fraud service are running, and that no service runs an earlier "
+    "release."
 )
 
 screening_app = command_group("Import sanctions lists, and check names against them.")

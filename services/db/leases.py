@@ -36,6 +36,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.db.connections import Database
+from tallystick.services.db.session_monitor import FEATURE_LEVEL
 
 T = TypeVar("T")
 
@@ -98,7 +99,8 @@ class Lease:
     another process takes it, however long a renewal waits for the single writer.
 
     `measure_impairment` returns 0 or False for a healthy process. An impaired holder keeps working,
-    but any standby with a lower value takes over.
+    but any standby with a lower value takes over. A healthy process also takes over from an earlier
+    release, which might misread what this one writes.
     """
 
     def __init__(
@@ -173,7 +175,7 @@ class Lease:
             impairment = max(impairment, self._impairment_as_holder)
         try:
             duration_s = await self._database.write_lease(
-                partial(self._claim, impairment=impairment)
+                partial(self._claim, impairment=impairment or -FEATURE_LEVEL)
             )
             self._held_until_s = started_s + duration_s if duration_s else -math.inf
             self._is_first_attempt = self.is_failing = False

@@ -20,6 +20,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 import structlog
+from sqlalchemy import Connection, text
 
 from tallystick.services.db.changes import CHANNEL, ChangeSignal
 from tallystick.services.db.postgres_hosts import connect
@@ -30,12 +31,21 @@ STALLED_S: Final = 3
 """Time without a heartbeat after which a process, or the server, is considered to have failed."""
 MONITOR_NAME: Final = "tallystick monitor"
 """The `application_name` of the heartbeat's session."""
+FEATURE_LEVEL: Final = 1
+"""Rises with each release whose new controls the previous one would ignore. It is 0 up to 0.4.0."""
 
 _LOCK_CLASS: Final = int.from_bytes(b"tlly")
 """First key of the shared advisory lock that marks a session. The second identifies the process."""
-_MARK_SESSION: Final = (
-    f"SELECT pg_postmaster_start_time(), pg_advisory_lock_shared({_LOCK_CLASS}, $1)"
+_MARK_SESSION: Final = "SELECT pg_postmaster_start_time()" + "".join(
+    f", pg_advisory_lock_shared({_LOCK_CLASS + level}, $1)"
+    for level in range(FEATURE_LEVEL, -1, -1)
 )
+"""Takes one lock for each feature level that this release supports."""
+_FIND_EARLIER_PROCESSES: Final = text("""
+    SELECT objid FROM pg_locks JOIN pg_database ON database = pg_database.oid
+    WHERE locktype = 'advisory' AND classid IN (:any, :current) AND datname = current_database()
+    GROUP BY objid HAVING NOT bool_or(classid = :current)
+""")
 # Terminating a commit that waits for a synchronous standby would expose it before it is replicated.
 _END_STALLED_SESSIONS: Final = """
     WITH sessions AS (
@@ -135,3 +145,10 @@ class SessionMonitor:
 def get_session_monitor(url: str) -> SessionMonitor:
     """Return this process's monitor for the database at `url`."""
     return SessionMonitor(url)
+
+
+def is_earlier_release_connected(connection: Connection) -> bool:
+    """Return whether a process with a lower `FEATURE_LEVEL` uses this PostgreSQL database."""
+    classes = {"any": _LOCK_CLASS, "current": _LOCK_CLASS + FEATURE_LEVEL}
+    is_postgres = connection.dialect.name == "postgresql"
+    return is_postgres and connection.scalar(_FIND_EARLIER_PROCESSES, classes) is not None

@@ -35,6 +35,7 @@ from tallystick.services.books.database.store.customer_payments import (
 )
 from tallystick.services.books.database.tables import id_suffixes
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.db.session_monitor import is_earlier_release_connected
 from tallystick.services.personal_data.identifiers import ACCOUNT, NUMBER_MARK
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
@@ -107,6 +108,8 @@ def read_freeze_state(
         freezes &= vault.find_linked_ids([person])[person]
     if not freezes:
         return None
+    if is_earlier_release_connected(snapshot.connection):  # its gateway would still pay
+        return "pending"
     frozen, has_unknown = find_unstopped_payments(snapshot, vault, bank, freezes)
     due_accounts = (
         account

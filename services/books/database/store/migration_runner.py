@@ -4,6 +4,7 @@ A release also runs on a later release's schema, unless a migration has called `
 CONTRIBUTING.md has the rules for migrations.
 """
 
+import logging
 from pathlib import Path
 from typing import Final
 
@@ -11,15 +12,23 @@ from alembic import command
 from alembic.config import Config
 from alembic.script import ScriptDirectory
 from sqlalchemy import Connection, column, inspect, select, table, text
+from sqlalchemy.exc import DBAPIError
 
 from tallystick.common.errors import OperationalError
 from tallystick.services.db.connections import Database, write_when_reachable
+from tallystick.services.db.errors import get_sqlstate
+from tallystick.services.personal_data.key_database import LOCK_TIMEOUT
 from tallystick.services.personal_data.vault import Vault
 
 VERSION_TABLE: Final = "kept_version"
 """The table in which Alembic records the applied revisions."""
 MIGRATIONS: Final = Path(__file__).with_name("migrations")
 _REQUIRED_TABLE: Final = "required_revisions"
+LOCK_WAIT_MS: Final = 500
+"""Shorter than PostgreSQL's `deadlock_timeout`, so that the migration yields to a payment."""
+RETRY_DELAY_S: Final = 2.0
+
+log = logging.getLogger("tallystick.books")  # in a command, structlog would write to stdout
 
 
 def migrate(connection: Connection, vault: Vault | None = None) -> None:
@@ -33,7 +42,28 @@ def migrate(connection: Connection, vault: Vault | None = None) -> None:
         config = Config()
         config.set_main_option("script_location", str(MIGRATIONS))
         config.attributes |= {"connection": connection, "vault": vault}
-        command.upgrade(config, "heads")
+        if connection.dialect.name == "postgresql":
+            _upgrade_under_traffic(connection, config)
+        else:
+            command.upgrade(config, "heads")
+
+
+def _upgrade_under_traffic(connection: Connection, config: Config) -> None:
+    """Retry until the tables are free. A statement that waits for a table's lock, such as during a
+    backup, makes every payment wait behind it.
+    """
+    connection.execute(text(f"SET LOCAL lock_timeout = {LOCK_WAIT_MS}"))
+    while True:
+        try:
+            with connection.begin_nested():
+                command.upgrade(config, "heads")
+            break
+        except DBAPIError as error:
+            if get_sqlstate(error) != LOCK_TIMEOUT:
+                raise
+        log.warning("the migration is waiting for a backup or another long transaction to end")
+        connection.execute(text(f"SELECT pg_sleep({RETRY_DELAY_S})"))
+    connection.execute(text("SET LOCAL lock_timeout = DEFAULT"))
 
 
 def has_pending_migrations(connection: Connection) -> bool:

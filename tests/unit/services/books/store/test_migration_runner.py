@@ -32,6 +32,7 @@ from tallystick.services.books.database.store.payment_traces import PAYMENT_TRAC
 from tallystick.services.books.database.store.tables import NOTES, STORE_METADATA
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.db.connections import open_database
+from tallystick.services.db.postgres_hosts import connect
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
 from tallystick.services.personal_data.payee_directory import PAYEES
@@ -146,6 +147,27 @@ async def test_release_runs_on_the_next_schema_unless_it_is_marked(
     vault.keys.write(lambda keys: keys.execute(text("UPDATE key_database SET format = format + 1")))
     with pytest.raises(OperationalError, match=r"key database .* newer release"):
         await prepare_databases(books)
+
+
+async def test_blocked_migration_lets_other_transactions_pass(server, tmp_path, monkeypatch):
+    database = open_database(url := server.create_database())
+    await database.write(migrate)
+    scripts = copytree(migration_runner.MIGRATIONS, tmp_path / "migrations")
+    (scripts / "versions/next.py").write_text(NEXT_REVISION.format(required="payees"))
+    monkeypatch.setattr(migration_runner, "MIGRATIONS", scripts)
+    monkeypatch.setattr(migration_runner, "RETRY_DELAY_S", 0.1)
+    backup = await connect(url, "read-write", {})
+    async with asyncio.timeout(60), backup.transaction():
+        await backup.execute("LOCK notes IN ACCESS SHARE MODE")
+        migration = asyncio.create_task(database.write(migrate))
+        while not await backup.fetchval("SELECT count(*) FROM pg_locks WHERE NOT granted"):
+            assert not migration.done()
+        await database.write(lambda connection: connection.execute(NOTES.delete()))
+        assert not migration.done()
+    await migration
+    assert await backup.fetch("SELECT colour FROM notes") == []
+    await backup.close()
+    await database.close()
 
 
 async def test_several_services_migrate_one_database_at_once(server, tmp_path):
