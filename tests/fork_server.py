@@ -93,7 +93,8 @@ class Spawn(NamedTuple):
 class ForkServer:
     """The test's side. The server starts on first use, and ends when it is closed."""
 
-    def __init__(self) -> None:
+    def __init__(self, python: str = sys.executable) -> None:
+        self._python = python
         self._environment = dict(os.environ)
         self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
@@ -116,7 +117,7 @@ class ForkServer:
         request = json.dumps([command[2:], cwd, environment, spawn.new_session]).encode()
         if (
             command[:3]
-            not in ([sys.executable, "-m", name] for name in ("tallystick", "tallystick.node"))
+            not in ([self._python, "-m", name] for name in ("tallystick", "tallystick.node"))
             or not spawn.is_plain
             or not all(name.startswith(RUNTIME_VARIABLES) for name in changed)
             or any(map(os.isatty, streams))
@@ -145,7 +146,7 @@ class ForkServer:
         self._socket, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with theirs:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", __file__, str(theirs.fileno())],
+                [self._python, "-P", __file__, str(theirs.fileno())],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=[theirs.fileno()],

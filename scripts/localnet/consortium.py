@@ -8,6 +8,7 @@ only its own tokens. The parties share nothing but an exchange folder of public 
 import json
 import shutil
 import signal
+import sys
 import time
 from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -26,6 +27,7 @@ from localnet.network import (
     wait_for_same_state,
     wait_until,
 )
+from localnet.releases import release_command
 from tallystick.cli.sandbox import founding
 
 HOST = founding.HOST
@@ -61,6 +63,8 @@ class Party(LocalNetwork):
     consortium: "Consortium"
     first_port: int
     root_keys: RootKeys = field(default_factory=RootKeys)
+    python: str = sys.executable
+    """The interpreter of the release that the party has installed."""
 
     @property
     def has_node(self) -> bool:
@@ -86,6 +90,9 @@ class Party(LocalNetwork):
 
     def node_folder(self, name: str) -> Path:
         return self.folder / (BOOKS if name == BOOKS else "node")
+
+    def command(self, name: str) -> list[str]:
+        return [self.python, *LocalNetwork.command(self, name)[1:]]
 
     def entry(self, name: str) -> dict[str, Any]:
         document = self.document
@@ -120,6 +127,7 @@ class Party(LocalNetwork):
             self.folder,
             *args,
             exit_codes=(exit_code,) if isinstance(exit_code, int) else exit_code,
+            program=release_command(self.python),
             variables=self.root_keys.variables,
             password=self.root_keys.password if with_root_keys else "",
         )
@@ -141,6 +149,8 @@ class Consortium:
     """The governor, or enough holders of a joint governor's keys to reach its threshold."""
     root_keys: dict[str, RootKeys] = field(default_factory=dict)
     """The keys of the parties that bring their own."""
+    python: str = sys.executable
+    """The interpreter of the release with which each party starts."""
     _base_port: int = 0
 
     @property
@@ -302,6 +312,7 @@ class Consortium:
             consortium=self,
             first_port=self._base_port + PORTS_PER_PARTY * len(self.parties),
             root_keys=root_keys,
+            python=self.python,
         )
         return self.parties[name]
 

@@ -54,12 +54,13 @@ class Sanctions:
     def bank(self) -> RedundantBank:
         return self.traffic.network.redundant_bank
 
-    def send_stopped_payments(self, party_count: int = 1) -> None:
+    def send_stopped_payments(self, party_count: int = 1, is_instant: bool = True) -> None:
         """Pay to and from each of the latest listed and frozen parties, and once instantly."""
         for party in *self.listed[-party_count:], *self.frozen[-party_count:]:
             for is_outgoing in True, False:
                 self._send_stopped(self._generate_order(party, is_outgoing))
-            self._send_stopped(self._generate_order(party, self.rng.random() < 0.5, ACCEPTED))
+            if is_instant:
+                self._send_stopped(self._generate_order(party, self.rng.random() < 0.5, ACCEPTED))
 
     def restrict_pending_parties(self) -> None:
         """List a creditor and freeze a debtor while each has a queued and an unapproved payment."""
@@ -84,7 +85,7 @@ class Sanctions:
 
             def are_stopped() -> bool:
                 """A list can take minutes to come into force, and the pause already counts."""
-                is_in_force = self._run("status")["in_force"] & self._freeze(debtor)
+                is_in_force = self._run("status")["in_force"] & self.freeze(debtor)
                 is_stopped = count_unpaused() == 0
                 if is_in_force and not is_stopped:
                     raise ScriptError(f"in force, although a payment can still settle: {queued}")
@@ -127,7 +128,7 @@ class Sanctions:
         poll_wallets(self._has_stale_lists, "no service has noticed the loss")
         if not self.traffic.is_paused:  # after a restart, the gateways wait for the lists
             poll_wallets(lambda: records.stopped <= {*records.orders}, "the hub has no response")
-        self._freeze(self.frozen[-1])
+        self.freeze(self.frozen[-1])
         poll_wallets(import_lists, "the lists still need an import")
 
     def fund_queue(self) -> None:
@@ -204,7 +205,7 @@ class Sanctions:
             file.write(f"NK-{party.iban[-8:]},Company,{party.name},\n")
         self._run("import", "opensanctions", "own.csv", "--name=own")
 
-    def _freeze(self, party: Customer) -> bool:
+    def freeze(self, party: Customer) -> bool:
         return bool(self._run("freeze", party.iban, f"--reason={_REASON}")["in_force"])
 
     def _run(self, *args: str) -> dict[str, Any]:

@@ -2,6 +2,7 @@
 
 import random
 import sqlite3
+import sys
 import threading
 import time
 import uuid
@@ -97,8 +98,8 @@ class HubTraffic:
         is_initiation, resends = self._rng.random() < 0.5, self._rng.random() < 0.7
         self._spawn(partial(self._submit, orders, is_initiation, resends, port))
 
-    def send_payments(self, orders: Sequence[Order]) -> None:
-        self._spawn(partial(self._submit, orders, False, True))
+    def send_payments(self, orders: Sequence[Order], port: int = 0) -> None:
+        self._spawn(partial(self._submit, orders, False, True, port))
 
     def send_instant_payments(self) -> None:
         """Send each bank one that its hub accepts, one that it refuses and one that it ignores."""
@@ -315,13 +316,16 @@ class HubTraffic:
 
 @contextmanager
 def run_hubs(
-    folder: Path, seed: int, is_confidential: bool, validity_s: int
+    folder: Path, seed: int, is_confidential: bool, validity_s: int, python: str = sys.executable
 ) -> Iterator[HubTraffic]:
     """Run a production network with a redundant bank, and yield its hubs, which are not started."""
     # With `keep`, each process has its own session. Linux shares the CPU between sessions, so the
     # nodes, the relays and the hubs would otherwise get one share together on a busy machine.
     network = ProductionNetwork(
-        Consortium(folder, keep=True), is_confidential, validity_s=validity_s, is_redundant=True
+        Consortium(folder, keep=True, python=python),
+        is_confidential,
+        validity_s=validity_s,
+        is_redundant=True,
     )
     with ExitStack() as stack:
         stack.callback(network.stop)

@@ -15,8 +15,9 @@ from urllib.parse import urlsplit
 from localnet.consortium import Party
 from localnet.gateway import BICS
 from localnet.hub_messages import Customer, generate_customer
-from localnet.network import BOOKS, BUSY_S, ScriptError, http_get, tallystick_command, wait_until
+from localnet.network import BOOKS, BUSY_S, ScriptError, http_get, wait_until
 from localnet.payment_hub import PaymentHub
+from localnet.releases import release_command
 from localnet.root_key_safe import RootKeySafe
 from tallystick import BlockingWallet, LocalSigner
 from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
@@ -216,7 +217,7 @@ class ProductionBank:
         has_one_key = len(self.party.root_keys.sources) == 1
         if not has_one_key:
             self.safe.take_offline(self.party)
-        self._run_setup()
+        self.run_setup()
         if has_one_key:
             self.safe.take_offline(self.party)
 
@@ -245,15 +246,15 @@ class ProductionBank:
 
     def apply_settings(self, approver: StaffMember | None = None) -> int:
         """Repeat `bank setup`, and wait until the running services use the result. Return the
-        number of approval files, which the offline root keys sign, or else `approver`.
+        number of approval files, which the offline root keys and `approver` sign as needed.
         """
         configs = self.books_config, self.fraud_config, self.iso_config
         old_contents, count = list(map(Path.read_bytes, configs)), self._count_announcements()
-        file_count = self._run_setup(approver)
+        file_count = self.run_setup(approver)
         self.wait_until_ready(count + (list(map(Path.read_bytes, configs)) != old_contents))
         return file_count
 
-    def _run_setup(self, approver: StaffMember | None = None) -> int:
+    def run_setup(self, approver: StaffMember | None = None) -> int:
         file_count = 0
         for _ in range(SETUP_RUNS_MAX):
             command = "bank", "setup", "--yes", "--json", "--timeout=60"
@@ -268,9 +269,9 @@ class ProductionBank:
             if result["missing_signatures"].get("limit_author"):
                 key_options = self.staff["olga"].key_options
                 self.run("approval", "sign", self.layout.approval_file.name, *key_options)
-            if approver is None:
+            if approver is None or result["missing_signatures"]["root"]:
                 self.safe.sign(self.layout.approval_file)
-            else:
+            if approver is not None:
                 self.run("approval", "sign", self.layout.approval_file.name, *approver.key_options)
         raise ScriptError(f"`tallystick bank setup` did not complete in {self.folder}:\n{output}")
 
@@ -286,7 +287,7 @@ class ProductionBank:
 
     def start(self) -> None:
         """Start `bank run`. The node is a separate process, so that a test can stop it."""
-        command = tallystick_command("bank", "run", str(self.folder), "--no-node")
+        command = *release_command(self.party.python), "bank", "run", str(self.folder), "--no-node"
         self.party.launch(SERVICES, command, self.folder / "bank.log")
 
     def restart(self) -> None:

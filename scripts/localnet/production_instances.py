@@ -23,10 +23,10 @@ from localnet.network import (
     ScriptError,
     find_free_ports,
     read_command_line,
-    tallystick_command,
 )
 from localnet.process_usage import list_children
 from localnet.production_bank import START_S_MAX, ProductionBank
+from localnet.releases import release_command
 from tallystick.cli.bank.instances import select_instance
 from tallystick.cli.bank.services import list_services
 from tallystick.cli.sandbox.founding import format_toml
@@ -63,6 +63,8 @@ class BankInstance:
     name: str
     relay_ports: dict[str, int]
     """The port of its relay that leads to each address."""
+    python: str = ""
+    """The interpreter of its release, if that is not the party's."""
 
     @property
     def disk(self) -> Path:
@@ -88,7 +90,8 @@ class BankInstance:
             (self.disk / "run").symlink_to(self.logs.parent)
             for path in map(self.disk.joinpath, _CLIENT_SETTINGS):
                 path.write_text(_ADDRESS.sub(self._route_through_relay, path.read_text()))
-        command = tallystick_command("bank", "run", str(self.disk), "--instance", self.name)
+        program = release_command(self.python or self.party.python)
+        command = *program, "bank", "run", str(self.disk), "--instance", self.name
         self.party.launch(f"instance {self.name}", command, self.logs / "bank.log")
 
     def wait_until_ready(self) -> None:
