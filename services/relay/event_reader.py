@@ -13,8 +13,9 @@ from operator import itemgetter
 from typing import Any, Final
 
 from msgspec.structs import replace
-from sqlalchemy import select, true
+from sqlalchemy import func, or_, select, true
 
+from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.history_entries import Finding, Party
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.proofs.receipts import Status
@@ -35,10 +36,9 @@ from tallystick.services.books.database.shard_access import check_bank_on_shard
 from tallystick.services.books.database.store.customer_payments import load_hub_customers
 from tallystick.services.books.database.unknown_entries import (
     STATUS_NAMES,
-    UnknownStatus,
     decode_known_findings,
     decode_limit_findings,
-    resolve_entry_status,
+    known_row_condition,
 )
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.database.visibility import (
@@ -121,7 +121,7 @@ def read_events_after(
 ) -> EventBatch:
     """Return the events of up to `payments_max` payments after position `after`.
 
-    Raises `Refused(NOT_READY)` if they are in a gap.
+    Raises `Refused(NOT_READY)` if they are in a gap, and `OperationalError` at an unknown entry.
     """
     bank, latest = event_filter.participant, snapshot.as_of
     check_bank_on_shard(snapshot, bank)
@@ -139,6 +139,7 @@ def read_events_after(
         .limit(1)
     ).scalar()
     end_position = newest_position if limit_position is None else limit_position
+    end_position = _stop_before_unknown_entry(snapshot, bank, after.position, end_position)
     rows: list[Any] = []
     legs = (PAYER, PAYEE) if PAYMENT in event_filter.kinds else ()
     for leg in legs:
@@ -152,14 +153,34 @@ def read_events_after(
     rows.sort(key=itemgetter(0, 1))  # by position, then leg
     time_ms = (
         snapshot.as_of.time_ms
-        if limit_position is None
-        else get_block_time_ms(snapshot, decode_position(limit_position).height)
+        if end_position == newest_position
+        else get_block_time_ms(snapshot, decode_position(end_position).height)
     )
     events: list[Event | PendingEvent] = [*_build_events(snapshot, event_filter, rows)]
     span = PositionSpan(after.position + 1, end_position)
     if pending_events := _read_pending_events(snapshot, event_filter, span, payments_max):
         events = sorted([*events, *pending_events], key=_event_cursor)
     return EventBatch(events, decode_position(end_position), time_ms, latest)
+
+
+def _stop_before_unknown_entry(
+    snapshot: ReadSnapshot, bank: int | None, after: int, end: int
+) -> int:
+    """Return the last position to publish. An event cannot be corrected after an upgrade."""
+    table, payments = snapshot.tables.payments, snapshot.tables.payments.c
+    query = select(func.min(payments.position)).where(~known_row_condition(table))
+    if bank is not None:
+        sides = payments.payer, payments.payee
+        query = query.where(or_(*(bank_condition(snapshot, side, bank) for side in sides)))
+    unknown = snapshot.connection.scalar(query.where(payments.position.between(after + 1, end)))
+    if unknown is None:
+        return end
+    is_earlier = payments.position.between(after + 1, unknown - 1)
+    if last := snapshot.connection.scalar(select(func.max(payments.position)).where(is_earlier)):
+        return int(last)
+    raise OperationalError(
+        f"a later release wrote entry {decode_position(unknown)}. Upgrade the relay to resume"
+    )
 
 
 class BooksSource:
@@ -225,7 +246,6 @@ _COLUMNS: Final = (
     "findings",
     "time_ms",
     "kind",
-    "cause",
     "request",
     "leg",
     "payer",
@@ -255,14 +275,10 @@ def _build_events(
     for row in rows:
         position, leg, account_number, counterparty, asset_id, *columns = row
         moved_minor, balance, amount, status_number, reason_number, *columns = columns
-        id_, encoded_findings, time_ms, kind, cause, request, *_ = columns
+        id_, encoded_findings, time_ms, kind, request, *_ = columns
         visible_details = event_filter.visible_details(leg)
         asset = assets[asset_id]
-        status = resolve_entry_status(kind, status_number, cause)
         if status_number == Status.HELD and PaymentDetail.WAITS not in visible_details:
-            continue
-        is_unknown = status is UnknownStatus.UNKNOWN
-        if is_unknown and balance is None:  # the account has no entry for this payment
             continue
         shows_findings = encoded_findings and PaymentDetail.FINDINGS in visible_details
         entry = Entry(
@@ -270,12 +286,12 @@ def _build_events(
             other=parties.get(counterparty),
             asset=asset.code,
             exponent=asset.exponent,
-            moved_minor="0" if is_unknown else str(moved_minor),
+            moved_minor=str(moved_minor),
             balance_minor=str(balance),
             amount_minor=str(amount or 0),
             place=_format_position(position),
             time_ms=time_ms,
-            status=STATUS_NAMES[status],
+            status=STATUS_NAMES[status_number],
             reason=_visible_reason_code(reason_number, visible_details) if reason_number else None,
             id=id_.hex(),
             findings=_decode_findings(encoded_findings) if shows_findings else (),
@@ -290,7 +306,7 @@ def _build_events(
             )
             if is_marker_row(kind, row.payer, row.payee, request):
                 entry = replace(entry, is_marker=True)
-        if kind in DETAILED_KINDS and not is_unknown:
+        if kind in DETAILED_KINDS:
             detail = view_models.LegDetail(kind, leg // 2, leg % 2 == PAYER)
             paid_minor = -amount if status_number == Status.SETTLED else 0
             entry = replace(entry, **detail.fields(moved_minor, paid_minor))

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 from sqlalchemy import update
 
-from tallystick.common.errors import InvariantError
+from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.network.ethereum.ledger_port import LogQuery as WantedLogs
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
 from tallystick.services.books.api import schemas
@@ -134,8 +134,14 @@ async def read_stream_entries(scene: Scenario, account: bytes | None) -> list[di
     return [json.loads(line.removeprefix("data: ")) for line in lines if line.startswith("data")]
 
 
-async def test_relay_continues_past_unknown_entry(unknown_entry: Scenario) -> None:
-    assert_entry_skipped(unknown_entry, await read_relay_entries(unknown_entry))
+@pytest.mark.parametrize("bank", [None, ALDER, BIRCH])
+async def test_relay_waits_at_unknown_entry(unknown_entry: Scenario, bank: int | None) -> None:
+    query = event_reader.read_events_after, event_reader.EventFilter(bank, for_bank=True)
+    page = await unknown_entry.books.run_query(*query, START, 100)
+    assert page.until < unknown_entry.place
+    assert page.events[-1].entry.amount_minor == str(FIRST)
+    with pytest.raises(OperationalError, match=f"{unknown_entry.place}. Upgrade the relay"):
+        await unknown_entry.books.run_query(*query, page.until, 100)
 
 
 async def test_streams_continue_past_unknown_entry(unknown_entry: Scenario) -> None:
