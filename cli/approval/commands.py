@@ -62,15 +62,19 @@ from tallystick.network.wire.transactions import (
     Payment,
     RaiseLevel,
     ReplaceSeed,
+    Seize,
+    Transaction,
     Transfer,
 )
 from tallystick.network.wire.transactions.codec import encode
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
+from tallystick.wallet.core.approval_terms import read_paid_request
 from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.errors import BadFile, NotSent
+from tallystick.wallet.submission.attached_credential import attach_payee_credential
 from tallystick.wallet.submission.retry import Wait
 
 app = top_level_group("approval")
@@ -188,13 +192,12 @@ def send_(
             await check_quorum(wallet, transaction, force)
         if isinstance(transaction, RaiseLevel):
             await warn_of_outdated_clients(wallet, transaction.level)
-        if isinstance(transaction, Transfer | Payment | Instruction) and _has_payload_commitment(
-            transaction
-        ):
-            # A request can outlive the ledger's memory of the id that paid it.
-            return await wallet.send_idempotent(
-                encode_signed(transaction, wallet.digester), timeout, wait=wait
-            )
+        if isinstance(transaction, Seize) or _has_payload_commitment(transaction):
+            request = read_paid_request(transaction, series[0].payment_request)
+            signed = encode_signed(transaction, wallet.digester)
+            with attach_payee_credential(request.badge if request else ""):
+                # A request or a seizure order can outlive the ledger's memory of its id.
+                return await wallet.send_idempotent(signed, timeout, wait=wait)
         outcome = await wallet.send(transaction, wait=wait, timeout_s=timeout)
         if outcome and isinstance(transaction, RaiseLevel):
             await report_next_steps(wallet, transaction.level)
@@ -242,7 +245,9 @@ def review(
     show_result(json, document, *map(escape_controls, lines))
 
 
-def _has_payload_commitment(payment: Transfer | Payment | Instruction) -> bool:
+def _has_payload_commitment(payment: Transaction) -> bool:
+    if not isinstance(payment, Transfer | Payment | Instruction):
+        return False
     return any(payment.payload_root if isinstance(payment, Transfer) else payment.request)
 
 
@@ -266,6 +271,8 @@ def _show_approval(approval: Approval, wallet: Wallet, json: bool) -> None:
         fields.pop(hidden_field, None)
     if isinstance(approval.transaction, ReplaceSeed):
         del fields["seed"]  # a secret, which must not reach a terminal log
+    if request := read_paid_request(approval.transaction, approval.payment_request):
+        fields["reference"] = request.reference
     signers = [key.hex() for key, _ in approval.signatures]
     signature_fields = {
         "threshold": approval.threshold,

@@ -2,6 +2,7 @@
 sending it.
 """
 
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -58,9 +59,10 @@ async def build_approval(wallet: "Wallet", transaction: Transaction) -> Approval
     if isinstance(transaction, RaiseLevel):
         until_ms = min(until_ms, *(statement.until_ms for statement in transaction.ready))
     transaction = msgspec.structs.replace(transaction, valid_until_ms=until_ms)
-    return approvals.create_approval(
+    approval = approvals.create_approval(
         transaction, wallet.digester, account_balance.keys, account_balance.threshold
     )
+    return replace(approval, payment_request=str(wallet._recent_requests.get(transaction.id) or ""))
 
 
 def report_approval_file(file: Path, approval: Approval, json: bool) -> None:

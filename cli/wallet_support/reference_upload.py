@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from typing import Final
 
+from tallystick.cli.wallet_support.approval_option import ApprovalRequired
 from tallystick.network.card_numbers import find_texts_with_card_numbers
 from tallystick.network.proofs.payment_details import is_free_text_reference
 from tallystick.network.wire.ids import AccountId, PaymentId
@@ -25,6 +26,10 @@ async def pay_with_reference(wallet: Wallet, payment: Awaitable[Outcome], text: 
         outcome = await payment
     except ApprovalPending as pending:
         await upload_references(wallet, [(pending.reference.account, pending.reference.id, text)])
+        raise
+    except ApprovalRequired as required:
+        draft = required.transaction
+        await upload_references(wallet, [(AccountId(draft.account), PaymentId(draft.id), text)])
         raise
     await upload_references(wallet, [(outcome.reference.account, outcome.reference.id, text)])
     return outcome

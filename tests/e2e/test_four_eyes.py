@@ -2,6 +2,7 @@
 command line, the SDK, and a browser on a desktop and a phone.
 """
 
+import asyncio
 import json
 import re
 import time
@@ -11,6 +12,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 from urllib.parse import parse_qs, unquote_plus
 
 import pytest
@@ -19,11 +21,20 @@ from typer.testing import CliRunner
 
 from tallystick import ApprovalPending, BlockingWallet, LocalSigner
 from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
+from tallystick.cli.wallet_support.output import exit_code_for_error
 from tallystick.network.wire.ids import AccountId
+from tallystick.network.wire.transactions.codec import decode
 from tallystick.server.auth.tokens import Scope
+from tallystick.services.books.app.http_server import PaymentSubmitter
 from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core import approvals
 from tallystick.wallet.core.tx_builder import Terms
+from tallystick.wallet.errors import Unreachable
+from tallystick.wallet.history.approvals import ApprovalsClient
 from tallystick.wallet.keys import keystore
+from tallystick.wallet.submission.used_ids import UsedBefore, UsedIds
+from tallystick.wallet.transport.endpoints import Endpoints
 from tests.e2e.browser import AXE, DESKTOP, PHONE, WALLET_SCRIPT, BrowserWallet, find_axe_violations
 from tests.unit.wallet.cli_harness import make_wallet_app
 from tests.verifier.conftest import chromium
@@ -258,6 +269,72 @@ def test_listed_or_declined_file_is_not_paid_once_it_is_within_the_limits(
     finally:
         set_limit("100")
     assert treasury.balance_minor() == before_minor
+
+
+def test_declined_lines_are_not_paid_after_edits_or_without_the_books(treasury, monkeypatch):
+    def decline(file):
+        batch = prepare_file(treasury, file)
+        treasury.run("ben", "approval", "decline", batch, "--reason", "No", has_key=False)
+
+    before_minor = treasury.balance_minor()
+    decline(write_payment_file(treasury, "fees.csv", {"a": "101.00", "0071": "1.00", "b": "1.00"}))
+    for id_ in ("0071", "71"):
+        file = write_payment_file(
+            treasury, "fees.csv", dict.fromkeys((f"c{id_}", id_, f"d{id_}"), "1.00")
+        )
+        decline(file)
+    monkeypatch.setattr(ApprovalsClient, "_request", AsyncMock(side_effect=Unreachable("down")))
+    assert "cannot check whether an approver" in treasury.run("anna", "pay", "--file", file, code=5)
+    assert treasury.balance_minor() == before_minor
+
+
+def test_approval_file_keeps_the_requests_reference_and_credential(treasury, tmp_path, monkeypatch):
+    def run_offline(*args):
+        options = str(file), "--network", str(treasury.network.folder)
+        return CliRunner().invoke(make_wallet_app(), ["approval", *args, *options]).output
+
+    async def record_body(*args, **kwargs):
+        bodies.append(kwargs.get("body") or b"")
+        return await call(*args, **kwargs)
+
+    file, call, bodies = tmp_path / "approval.json", Endpoints.exchange, []
+    with treasury.network.blocking_wallet("bank-a") as shop:
+        badge = shop.sign_badge(shop.account, "Acme Ltd")
+        request, other = (shop.request("1.00", "USD", text, badge=badge) for text in ("o-1", "o-2"))
+    options = "--approvals", str(file), "--account", treasury.account.hex()
+    treasury.run("anna", "pay", str(request), *options, has_key=False)
+    for person in SECRETS:
+        key = f"--keystore={treasury.folder / person}.json"
+        output = run_offline("sign", key, f"--password-file={treasury.folder / 'password'}")
+        assert re.search(r"^reference +o-1$", output, re.MULTILINE)
+    monkeypatch.setattr(Endpoints, "exchange", record_body)
+    treasury.run("ben", "approval", "send", str(file), has_key=False)
+    assert any(str(badge).encode() in body for body in bodies)
+    file.write_text(file.read_text().replace(str(request), str(other)))
+    assert "not the one that its transaction pays" in run_offline("show")
+
+
+def test_seizure_with_a_pruned_id_is_not_sent_from_a_file_or_a_page(
+    treasury, tmp_path, monkeypatch
+):
+    network, file = treasury.network, tmp_path / "seizure.json"
+    with treasury.wallet("anna") as anna:
+        accounts = network.account("bank-b"), network.account("bank-a")
+        signed = anna.sign(
+            anna.plan_seizure(*accounts, "1.00", "USD", reference=b"c" * 32, id="s-1")
+        )
+        approval = approvals.approval_from_signed(decode(signed.raw), anna.wallet.digester)
+    file.write_bytes(approvals.to_bytes(approval))
+    monkeypatch.setattr(Wallet, "check_endorsement", AsyncMock())
+    monkeypatch.setattr(
+        UsedIds, "outcome_ever", AsyncMock(side_effect=(used := UsedBefore("Used before.")))
+    )
+    code = exit_code_for_error(used)
+    assert "Used before" in treasury.run(
+        "ben", "approval", "send", str(file), code=code, has_key=False
+    )
+    with pytest.raises(UsedBefore):
+        asyncio.run(PaymentSubmitter(network.file).send(signed, treasury.token("ben")))
 
 
 def test_file_within_the_signing_limits_needs_no_approval(treasury: Treasury) -> None:

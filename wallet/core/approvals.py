@@ -6,7 +6,7 @@ are verified on loading. The finished transaction has exactly `threshold` signat
 The ledger checks at execution whether the keys belong to the account.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Literal, Protocol
 
 import msgspec
@@ -20,6 +20,7 @@ from tallystick.network.wire.keys import normalize_low_s, verify_spend_signature
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import SUITE_SECP256K1_EIP712, Transaction, Witness
 from tallystick.network.wire.transactions.codec import decode, encode
+from tallystick.wallet.core.approval_terms import read_paid_request
 from tallystick.wallet.core.tx_builder import validate_account_keys
 from tallystick.wallet.errors import raises_sdk_errors
 from tallystick.wallet.tabular.text_encoding import to_utf8
@@ -74,6 +75,8 @@ class Approval:
     """Public keys that may sign, in sorted order."""
     threshold: int
     signatures: tuple[tuple[bytes, bytes], ...] = ()
+    payment_request: str = field(default="", repr=False)
+    """The text of the payment request that the transaction pays, if any."""
 
     __repr__ = format_repr
 
@@ -88,13 +91,14 @@ class Approval:
         return self.missing == 0
 
 
-class _ApprovalFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _ApprovalFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     format: Literal["tallystick/approval"]
     version: Literal[1]
     transaction: str
     """The encoded transaction in hex, including the signatures collected so far."""
     keys: tuple[str, ...]
     threshold: int
+    payment_request: str = ""
 
 
 _encoder = msgspec.json.Encoder()
@@ -158,7 +162,7 @@ def merge(one: Approval, other: Approval) -> Approval:
     """
     if (one.digest, one.keys, one.threshold) != (other.digest, other.keys, other.threshold):
         raise bad_field_error("the two approval files have different transactions or approvers")
-    merged = one
+    merged = replace(one, payment_request=one.payment_request or other.payment_request)
     for key, signature in other.signatures:
         merged = add_signature(merged, key, signature)
     return merged
@@ -216,12 +220,8 @@ def to_bytes(approval: Approval) -> bytes:
     """Encode an approval as one line of JSON."""
     signed = _attach_signatures(approval.transaction, approval.signatures)
     keys = tuple(key.hex() for key in approval.keys)
-    return (
-        _encoder.encode(
-            _ApprovalFile("tallystick/approval", 1, encode(signed).hex(), keys, approval.threshold)
-        )
-        + b"\n"
-    )
+    fields = encode(signed).hex(), keys, approval.threshold, approval.payment_request
+    return _encoder.encode(_ApprovalFile("tallystick/approval", 1, *fields)) + b"\n"
 
 
 @raises_sdk_errors
@@ -243,7 +243,9 @@ def from_bytes(content: bytes, digester: Digester) -> Approval:
     approval = create_approval(transaction, digester, keys, approval_file.threshold)
     for witness in transaction.witnesses:
         approval = add_signature(approval, witness.key, witness.signature)
-    return approval
+    if (request := approval_file.payment_request) and not read_paid_request(transaction, request):
+        raise bad_field_error("the file's payment request is not the one that its transaction pays")
+    return replace(approval, payment_request=request)
 
 
 def _attach_signatures(

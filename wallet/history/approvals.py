@@ -5,7 +5,7 @@ a reference or a message must have the hash that the transaction contains, and d
 derived from them locally.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Annotated, Final, TypeVar
 from urllib.parse import quote, urlencode
@@ -181,6 +181,10 @@ class _ApprovalPage(Struct, frozen=True):
     next: str | None
 
 
+class _FileMatch(msgspec.Struct, frozen=True):
+    found: bool
+
+
 class ApprovalsClient:
     """Calls the approval routes. A write whose result is lost raises `DecisionUnknown`."""
 
@@ -255,6 +259,15 @@ class ApprovalsClient:
         if len(owners) != 1 or not (batch_id := owners.pop()[0]).startswith(prefix):
             raise Untrusted("the books service returned another batch than the requested one")
         return ApprovalBatch(batch_id, approvals[0].file_name, tuple(approvals))
+
+    async def has_file_approval(self, account: AccountId, ids: Sequence[PaymentId]) -> bool:
+        """Return whether any id is in a file that is listed or was declined."""
+        for start in range(0, len(ids), BATCH_MAX):
+            id_texts = [id_.hex() for id_ in ids[start : start + BATCH_MAX]]
+            body = {"account": account.hex(), "ids": id_texts}
+            if (await self._request("/v1/file-approvals/find", _FileMatch, body)).found:
+                return True
+        return False
 
     async def post_to_batches(self, path: str, body: Mapping[str, object]) -> ApprovalBatch:
         """Prepare, sign or decline a batch, and return it as it is afterwards."""

@@ -12,9 +12,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from itertools import product
 
+import typer
+
 from tallystick.cli.pay.payment_file.lines import build_holdable_payment, build_transfer
+from tallystick.cli.pay.payment_file.network_lookup import sample_former_ids
 from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.cli.pay.payment_file.results import PaymentResult
+from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
@@ -26,7 +30,9 @@ from tallystick.wallet.errors import (
     DecisionUnknown,
     Denied,
     NotAccepted,
+    NotFound,
     OutcomeUnknown,
+    Unreachable,
     WalletError,
 )
 from tallystick.wallet.history.approvals import (
@@ -34,6 +40,9 @@ from tallystick.wallet.history.approvals import (
     ApprovalPending,
     ListedApproval,
 )
+
+_UNSUPPORTED_REASONS = RejectReason.BAD_REQUEST, RejectReason.BAD_FIELD, RejectReason.FORBIDDEN
+"""The books service predates the approval of files, or the token cannot use approvals."""
 
 
 async def request_approvals(
@@ -46,7 +55,16 @@ async def request_approvals(
     results: dict[int, PaymentResult] = {}
     for account, own_indexes in by_account.items() if wallet.network.books_instances else ():
         own_lines = [lines[index] for index in own_indexes]
-        if await _needs_approval(wallet, account, own_lines):
+        try:
+            needs_approval = await _needs_approval(wallet, account, own_lines)
+        except WalletError as error:
+            cause = "it failed" if isinstance(error, DecisionUnknown) else error.message
+            message = f"not sent: cannot check whether an approver declined the file ({cause})"
+            hint = "Run the same command again when the books service responds."
+            typer.echo(escape_controls(f"{job.file}: {message}. {hint}"), err=True)
+            results |= dict.fromkeys(own_indexes, Unreachable(message, hint=hint))
+            continue
+        if needs_approval:
             results.update(
                 zip(own_indexes, await _prepare(wallet, job, own_lines, now_ms), strict=True)
             )
@@ -79,15 +97,19 @@ async def _needs_approval(wallet: Wallet, account: AccountId, lines: Sequence[Li
 
 
 async def _is_with_approvers(wallet: Wallet, account: AccountId, lines: Sequence[Line]) -> bool:
-    """Return whether the first or the last line is in a file that is listed or was declined.
-
-    If the books service cannot say, the key pays what its signing limits allow.
-    """
-    with suppress(WalletError):
+    """Return whether any line is in a file that is listed or was declined."""
+    ids = [line.id for line in lines] + [former.id for _, former in sample_former_ids(lines, ())]
+    try:
+        with suppress(NotFound):
+            return await wallet._approvals.has_file_approval(account, ids)
+        # The books service of an earlier release looks up one id at a time.
         for id_, ended in product({lines[0].id, lines[-1].id}, (False, True)):
             for latest in await wallet.list_approvals(ended=ended, limit=1, payment=(account, id_)):
                 if latest.file_name and latest.state in ("waiting", "approved", "declined"):
                     return True
+    except (NotFound, NotAccepted, Denied) as error:
+        if not isinstance(error, NotFound) and error.reason not in _UNSUPPORTED_REASONS:
+            raise
     return False
 
 

@@ -218,7 +218,7 @@ async def _flag_reformatted_ids(
 
     Rejected payments are flagged too, because they may still be retried under the original id.
     """
-    candidates = _list_former_ids(_sample_lines(lines, RESPELLED_MAX), file_keys)
+    candidates = sample_former_ids(lines, file_keys)
     outcomes = await fetch_outcomes(wallet, (variant for _, variant in candidates))
     # the sample matched, so check every line for the same reformatting
     if len(lines) > RESPELLED_MAX and outcomes:
@@ -239,6 +239,11 @@ async def _flag_reformatted_ids(
                 f"{verb} on {outcome.date}, in block {outcome.use.height}: restore the "
                 "original id, or pass --new-payments if this is a new payment"
             )
+
+
+def sample_former_ids(lines: Sequence[Line], file_keys: Collection[Key]) -> list[tuple[Line, Line]]:
+    """Pair some lines with copies that have the ids from before a spreadsheet reformatted them."""
+    return _list_former_ids(_sample_lines(lines, RESPELLED_MAX), file_keys)
 
 
 def _list_former_ids(

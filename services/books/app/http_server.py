@@ -20,6 +20,7 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions import (
     Issue,
     Redeem,
+    Seize,
     Transaction,
     Transfer,
 )
@@ -282,7 +283,7 @@ class PaymentSubmitter:
                         )
                     except Held as error:
                         return error.outcome
-                if isinstance(transaction, Transfer | Issue | Redeem):
+                if isinstance(transaction, Transfer | Issue | Redeem | Seize):
                     return await wallet.send_idempotent(signed, PAYMENT_TIMEOUT_S)
                 outcome = await wallet.send(signed, timeout_s=PAYMENT_TIMEOUT_S)
                 return await wallet.find_original_outcome(transaction, outcome)

@@ -14,7 +14,7 @@ from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, LOOKUP_R
 from tallystick.services.books.api.schemas import Model
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.payments.approvals import batches
-from tallystick.services.books.payments.approvals.queries import get_batch
+from tallystick.services.books.payments.approvals.queries import get_batch, has_file_approval
 from tallystick.services.books.payments.approvals.routes import (
     READERS,
     SIGNERS,
@@ -78,6 +78,19 @@ class BatchId(Model):
     batch: Hex
 
 
+class FileIds(Model):
+    """The payer's account and the payment ids of a file."""
+
+    account: Annotated[str, Field(pattern="^[0-9a-fA-F]{40}$")]
+    ids: Annotated[list[ApprovalId], Field(max_length=BATCH_MAX)]
+
+
+class FileMatch(Model):
+    """Whether any of the ids is in a file that is listed for approval or was declined."""
+
+    found: bool
+
+
 ROUTES: Final = BooksRouteTable(refusals=LOOKUP_REFUSALS)
 
 
@@ -98,6 +111,15 @@ async def get_approval_batch(request: web.Request) -> PageOfApprovals:
         next=str(offset + PAGE_SIZE) if len(views) > PAGE_SIZE else None,
         as_of=serialize_as_of(views[0].as_of),
     )
+
+
+@ROUTES.add("find_file_approval", "POST /v1/file-approvals/find", READERS, request=FileIds)
+async def find_file_approval(request: web.Request) -> FileMatch:
+    """Check whether a payment file is with its approvers, before paying it with one key."""
+    body = await parse_json_body(request, FileIds)
+    account, ids = bytes.fromhex(body.account), list(map(bytes.fromhex, body.ids))
+    arguments = get_viewer(request), account, ids, request.app[BOOKS].now_ms()
+    return FileMatch(found=await run_query(request, has_file_approval, *arguments))
 
 
 @ROUTES.add(

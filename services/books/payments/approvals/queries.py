@@ -175,6 +175,20 @@ def list_payment_approvals(
     return _read_views(snapshot, rows, now_ms) if rows else []
 
 
+def has_file_approval(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes, ids: Sequence[bytes], now_ms: int
+) -> bool:
+    """Return whether an id's latest approval belongs to a file that is listed or was declined."""
+    query = select(APPROVALS).where(visibility_condition(viewer), APPROVALS.c.account == account)
+    for part in batched(ids):
+        rows = snapshot.connection.execute(query.where(APPROVALS.c.id.in_(part)))
+        latest = {row.id: row for row in sorted(rows, key=lambda row: row.number)}
+        for view in _read_views(snapshot, list(latest.values()), now_ms):
+            if view.stored.line and view.state in ("waiting", "approved", "declined"):
+                return True
+    return False
+
+
 def get_approval(snapshot: ReadSnapshot, viewer: Viewer, id_text: str, now_ms: int) -> ApprovalView:
     """Return the approval whose id starts with `id_text`, or raise `Refused`."""
     query = select(APPROVALS).where(
