@@ -53,6 +53,7 @@ from tallystick.node.core.sync.recent_writes import RecentWrites
 from tallystick.node.maintenance.backup_segments import BACKED_UP, WIRE_CHUNK_BYTES
 from tallystick.node.maintenance.id_history.lookup import IdLookup
 from tallystick.node.maintenance.id_history.peer_queries import PeerQueries
+from tallystick.node.maintenance.id_history.returns import ReturnLookup
 from tallystick.node.node_keys import KeyFiles, ValidatorKeys, adopt_storage_key
 from tallystick.node.observer.http_app import make_observer_app
 from tallystick.node.observer.monitor import Observer
@@ -181,6 +182,7 @@ def compose_node(config: NodeConfig, clock: Clock | None = None) -> Composed:
             node_id=signer.node,
             read_signer=read_signer,
             id_lookup=IdLookup(replica.ledger, id_store, peer_queries),
+            return_lookup=ReturnLookup(replica.ledger, replica.reader, id_store, peer_queries),
             confidential=config.confidential,
             leading=driver.leadership,
             survey_validators=shared.build_surveyor(replica.ledger, signer, driver).survey,

@@ -21,7 +21,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.blocks import U64
 from tallystick.network.wire.codec import Codec
-from tallystick.network.wire.transactions import Bytes32, Transaction
+from tallystick.network.wire.transactions import Bytes32, Leg, Transaction
 
 RETENTION_DAYS: Final = 3_653
 """Ten years. A validator that has every id of this period reports its ids as complete."""
@@ -105,10 +105,12 @@ def build_response_statement(chain: int, lane: int, query: bytes, payload: bytes
 
 def hash_terms(transaction: Transaction) -> bytes:
     """Return a hash of who pays what to whom. Validators store it, so it must never change."""
-    legs = [
-        (leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in signed_legs(transaction)
-    ]
-    return sha256(msgspec.msgpack.encode(legs)).digest()[: len(NO_TERMS)]
+    return hash_legs(signed_legs(transaction))
+
+
+def hash_legs(legs: Sequence[Leg]) -> bytes:
+    rows = [(leg.debtor, leg.creditor, leg.asset, leg.amount_minor) for leg in legs]
+    return sha256(msgspec.msgpack.encode(rows)).digest()[: len(NO_TERMS)]
 
 
 def select_agreed_terms(reported_terms: Sequence[bytes], needed: int) -> bytes:

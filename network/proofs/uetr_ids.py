@@ -13,13 +13,17 @@ attempt of a customer payment has the id that `payment_details.id_from_uetr` ret
 
 from typing import Final, NamedTuple
 
+import msgspec
+
 from tallystick.common.errors import invariant
 from tallystick.network.proofs.payment_details import id_from_uetr, uetr_from_id
+from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import PaymentId
 
 ATTEMPTS_MAX: Final = 10
 """Maximum number of attempts per UETR and message type. A search by UETR covers all of them."""
 
+_CLAIM: Final = Tag(b"tallystick/repayment-claim")
 _PREFIXES: Final = {"pacs.008": bytes(8), "pacs.009": b"pacs.009", "pacs.004": b"pacs.004"}
 _TYPES_BY_PREFIX: Final = {prefix: name for name, prefix in _PREFIXES.items()}
 
@@ -95,6 +99,13 @@ def derive_return_ids(id_: bytes) -> list[PaymentId]:
     if parsed is None or parsed.message_type == "pacs.004":
         return []
     return list_attempt_ids(derive_payment_id("pacs.004", parsed.uetr))
+
+
+def derive_claim_id(height: int, index: int, repayment_id: bytes) -> PaymentId:
+    """Return the id of the marker that announces a refund or a return of the payment at the given
+    block height and index. `repayment_id` is the id of that refund or return.
+    """
+    return PaymentId(_CLAIM.hash(msgspec.msgpack.encode((height, index, repayment_id))))
 
 
 def parse_uetr_id(id_: bytes) -> UetrId | None:

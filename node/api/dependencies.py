@@ -25,6 +25,7 @@ from tallystick.node.api.ports import (
     BlockWaiter,
     IdHistory,
     Node,
+    ReturnHistory,
     StatementSigner,
     Submitter,
     ValidatorOperations,
@@ -144,6 +145,7 @@ class ApiDependencies:
     """None on an observer, which has no vote key."""
     id_lookup: IdHistory | None = None
     """Looks up the ids of pruned blocks too. None on an observer."""
+    return_lookup: ReturnHistory | None = None
     confidential: bool = False
     """Whether callers without `read:all` get signed records instead of state proofs."""
     survey_validators: Callable[[], Awaitable[ValidatorSurvey]] | None = None

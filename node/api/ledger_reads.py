@@ -19,6 +19,7 @@ from tallystick.network.proofs.json_format import receipt_to_bytes, to_document
 from tallystick.network.proofs.non_inclusion import build_signed_absence_proof
 from tallystick.network.proofs.pending_records import PendingRecord, PendingState
 from tallystick.network.proofs.receipts import Receipt, Status, strip_findings
+from tallystick.network.proofs.return_statements import RETURN_QUERY
 from tallystick.network.proofs.signed_reads import build_absence_statement
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.errors import Refused, bad_request_error
@@ -285,6 +286,32 @@ async def _attach_receipts(
         bundles.append(bundle.hex())
         bytes_left -= len(bundles[-1]) + sum(map(len, bodies_hex))
     return response.model_copy(update={"transactions": transactions, "bundles": bundles})
+
+
+@ROUTES.add(
+    "returns",
+    "POST /v1/accounts/{account}/returns",
+    READERS,
+    request=schemas.ReturnsRequest,
+    query={"relay": '"yes": include the statements of enough other validators.'},
+    for_payer=True,
+    refusals=(RejectReason.BAD_REQUEST, RejectReason.NOT_READY, RejectReason.FOREIGN_ACCOUNT),
+    served_by_observer=False,
+)
+async def find_returns(request: web.Request) -> schemas.ReturnsResponse:
+    """Check how much of a payment to this account its bank has returned, before refunding it."""
+    account = AccountId(parse_path_bytes(request, "account", 20))
+    dependencies = request.app[DEPENDENCIES]
+    body = await read_body(request)
+    check_account_access(request[PRINCIPAL], account, dependencies.node.reader.account(account))
+    query = bytes.fromhex(parse_json_body(body, schemas.ReturnsRequest).query)
+    if RETURN_QUERY.decode(query).leg.creditor != account:
+        raise bad_request_error("The query must concern a payment to this account.")
+    lookup, relays = dependencies.return_lookup, request.query.get("relay") == "yes"
+    responses = await lookup.collect_statements(query, relays) if lookup else []
+    return schemas.ReturnsResponse(
+        statements=[SIGNED_RESPONSE.encode(response).hex() for response in responses]
+    )
 
 
 @ROUTES.add(

@@ -383,6 +383,12 @@ class IdHistory(Protocol):
         ...
 
 
+class ReturnHistory(Protocol):
+    """Answers an encoded `ReturnQuery`."""
+
+    async def collect_statements(self, query: bytes, relays: bool) -> list[SignedResponse]: ...
+
+
 class StatementSigner(Protocol):
     """Signs a validator's statements about the final ledger."""
 

@@ -139,6 +139,18 @@ class IdsResponse(_Model):
     """With `?nonce=`, validators' signed statements (docs/reference/wire-formats.md)."""
 
 
+class ReturnsRequest(_Model):
+    """An encoded query about the returns of a payment (docs/reference/wire-formats.md)."""
+
+    query: Annotated[str, StringConstraints(pattern=r"^([0-9a-f]{2})+$")]
+
+
+class ReturnsResponse(_Model):
+    """Validators' signed statements (docs/reference/wire-formats.md)."""
+
+    statements: list[Hex]
+
+
 class TransactionResponse(_Model):
     """The state of a transaction. All fields except `account`, `id` and `state` are null until the
     transaction is included in a block.

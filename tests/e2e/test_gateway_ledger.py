@@ -19,6 +19,7 @@ from localnet.network import LocalNetwork
 from tallystick.common.errors import OperationalError
 from tallystick.hub import HubClient
 from tallystick.network.proofs.payment_refs import get_payment_reference
+from tallystick.network.proofs.return_statements import RETURN_QUERY
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.genesis import Parameters
@@ -37,15 +38,11 @@ from tallystick.services.iso.payment.returns import ReturnReserver
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.marker_transactions import (
-    FORMER_ACCOUNT_PREFIX,
-    derive_former_account_id,
-)
 from tallystick.wallet.errors import Denied, RefundTooLarge, Unreachable
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.history.entries import Entry
 from tallystick.wallet.keys.signers import LocalSigner
-from tallystick.wallet.payment_requests import refund_claims, refunds
+from tallystick.wallet.payment_requests import gateway_returns, refund_claims, refunds
 from tallystick.wallet.payment_requests.refunds import fetch_refund_totals
 from tallystick.wallet.reads import bank_accounts
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedIds, Word
@@ -373,26 +370,6 @@ async def test_refund_with_account_bound_token_accounts_for_held_partial_return(
         assert await shop.refund(payment, "50.00")
 
 
-async def test_refund_with_account_bound_token_fails_if_returns_cannot_be_checked(
-    net, uetr, monkeypatch
-):
-    async def raise_unreachable(*_):
-        raise Unreachable("The books service is down.")
-
-    key = LocalSigner.generate()
-    account = await asyncio.to_thread(net.open_account, "bank-a", key, 2)
-    token = await asyncio.to_thread(issue_bound_token, net, account, "submit")
-    monkeypatch.setattr(BooksClient, "fetch_returned_amount", raise_unreachable)
-    async with (
-        net.wallet("bank-a", account, key) as customer,
-        Wallet.connect(net.file, key, account, token) as shop,
-    ):
-        payment = await receive_payment(net, shop, uetr)
-        with pytest.raises(Unreachable):
-            await shop.refund(payment)
-        assert await customer.refund(payment)
-
-
 @pytest.mark.parametrize("fault", ["false", "down", "denied"])
 async def test_refund_finds_a_return_from_any_account_despite_the_books(
     net, shop_credentials, uetr, monkeypatch, fault
@@ -412,46 +389,33 @@ async def test_refund_finds_a_return_from_any_account_despite_the_books(
         payment = await receive_payment(net, shop, uetr)
         return_id = derive_payment_id("pacs.004", uetr)
         assert await gateway.pay(payment.counterparty, "20.00", "EUR", id=return_id)
-        with monkeypatch.context() as patch:
-            patch.setattr(bank_accounts, "ACCOUNTS_MAX", 1)
-            for wallet in (shop, customer) if fault == "down" else ():
-                with pytest.raises(Unreachable):
-                    await wallet.refund(payment)
-        assert (await customer.refund(payment)).amount_minor == 30_00
+        for wallet in (shop, customer):
+            with pytest.raises(RefundTooLarge):
+                await wallet.refund(payment, "30.01")
+        assert (await shop.refund(payment)).amount_minor == 30_00
 
 
-async def test_refund_is_not_sent_if_no_server_reveals_returns(
+async def test_books_that_withhold_the_receipt_cannot_alter_the_payment(
     net, shop_credentials, uetr, monkeypatch
 ):
     async with Wallet.connect(net.file, *shop_credentials) as shop:
-        payment = await receive_payment(net, shop, uetr)
-        error = Denied("", RejectReason.FORBIDDEN)
-        monkeypatch.setattr(BooksClient, "fetch_returned_amount", AsyncMock(side_effect=error))
-        with pytest.raises(Unreachable, match="whether the payment was returned"):
-            await shop.refund(payment)
-        monkeypatch.undo()
-        assert await shop.refund(payment)
+        payment = replace(await receive_payment(net, shop, uetr), receipt=None)
+        monkeypatch.setattr(refunds, "_fetch_position_entries", fetch := AsyncMock())
+        for lie in ({"id": b"i" * 32}, {"moved": 2 * payment.moved}, {"counterparty": b"c" * 20}):
+            fetch.return_value = [replace(payment, **lie)]
+            with pytest.raises(Unreachable, match="do not confirm the payment"):
+                await shop.refund(payment.place, timeout_s=0.01)
+        fetch.return_value = [payment]
+        assert (await shop.refund(payment.place)).amount_minor == 50_00
 
 
-async def test_large_banks_books_cannot_hide_a_former_accounts_return(net, uetr, monkeypatch):
-    key = LocalSigner.generate()
-    former, account = [await asyncio.to_thread(net.open_account, "bank-c", key, 2) for _ in "ab"]
-    await asyncio.to_thread(net.fund, former, "20.00", "EUR")
-    no_return = SimpleNamespace(settled_minor="0", pending_minor="0")
-    monkeypatch.setattr(BooksClient, "fetch_returned_amount", AsyncMock(return_value=no_return))
-    monkeypatch.setattr(bank_accounts, "ACCOUNTS_MAX", 1)
-    async with (
-        net.wallet("bank-c") as bank,
-        net.wallet("bank-c", former, key) as gateway,
-        net.wallet("bank-c", account, key) as customer,
-    ):
-        payment = await receive_payment(net, customer, uetr)
-        return_id = derive_payment_id("pacs.004", uetr)
-        assert await gateway.pay(payment.counterparty, "20.00", "EUR", id=return_id)
-        notes = {derive_former_account_id(bank.account, 0): FORMER_ACCOUNT_PREFIX + former}
-        recorder = RefusalRecorder(bank, DuplicateCheck(bank, None), 20_000, None)
-        await recorder.reserve_unused_ids(notes, bank.account)
-        assert (await customer.refund(payment)).amount_minor == 30_00
+async def test_customer_cannot_ask_about_another_payees_returns(net, shop_credentials, uetr):
+    async with net.wallet("bank-a") as bank, Wallet.connect(net.file, *shop_credentials) as shop:
+        query = gateway_returns._build_query(bank, await receive_payment(net, bank, uetr), 0)
+        body = json.dumps({"query": RETURN_QUERY.encode(query).hex()}).encode()
+        for account, status in ((bank.account, 403), (shop.account, 400)):
+            path, node = f"/v1/accounts/{account.hex()}/returns", shop.endpoints.ordered()[0]
+            assert (await shop.endpoints.call(node, "POST", path, body=body)).status == status
 
 
 async def test_resent_payment_counts_towards_its_customers_limit_again(net, gateway_dir, uetr):

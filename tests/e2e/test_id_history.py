@@ -8,6 +8,7 @@ import shutil
 import signal
 import ssl
 import time
+from types import SimpleNamespace
 from unittest.mock import AsyncMock, patch
 from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
 
@@ -19,13 +20,20 @@ from localnet.releases import CURRENT_PYTHON, MixedNetwork, unpack_previous_rele
 from tallystick.__main__ import app
 from tallystick.cli.doctor.findings import Verdict
 from tallystick.cli.doctor.id_history import diagnose_id_history
+from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.node.storage.keyring import read_keyring_header
+from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.tx_builder import parse_id
+from tallystick.wallet.errors import Unreachable
 from tallystick.wallet.history.client import BooksClient
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.payment_requests.gateway_returns import fetch_returned_amount
 
 VALIDITY_S = 10
 OWN = "bank-a"
+UETR = "eb6305c9-1f7f-49de-aed0-16487c27b42d"
 pytestmark = pytest.mark.timeout(900)
 
 
@@ -78,12 +86,42 @@ def has_complete_ids(network, name, reference):
     return document["complete"]
 
 
+def pay_and_return(network):
+    """Pay a customer 3.00, return 1.00 from another account, and return the customer's entry."""
+    key, root = LocalSigner.generate(), network.root_accounts[OWN]
+
+    async def send(bank):
+        payee, gateway = [(await bank.open_account([key.key], tier=2)).opened for _ in range(2)]
+        assert await bank.pay(gateway, "1.00", "USD")
+        receipt = (await bank.pay(payee, "3.00", "USD", id=UETR)).receipt
+        async with Wallet.connect(network.folder, key, gateway, network.token(OWN)) as wallet:
+            assert await wallet.pay(root, "1.00", "USD", id=derive_payment_id("pacs.004", UETR))
+        place = f"{receipt.outcome.height}-{receipt.outcome.index}"
+        return SimpleNamespace(
+            account=payee,
+            id=receipt.outcome.id,
+            place=place,
+            payment_place=place,
+            counterparty=bank.account,
+            moved="3.00",
+            asset="USD",
+            receipt=receipt,
+        )
+
+    return WalletOptions(network.folder, OWN).run(send, key=True)
+
+
 def diagnose(network):
     return diagnose_id_history(network.folder / "own.json", network.folder / f"tokens/{OWN}.jwt")
 
 
 @pytest.fixture(scope="module")
-def network(tmp_path_factory):
+def returned_payments():
+    return []
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory, returned_payments):
     folder = tmp_path_factory.mktemp("ids") / "network"
     LocalNetwork.init(folder, window_s=1, validity_s=VALIDITY_S).enable_pruning()
     mixed = MixedNetwork(folder)
@@ -105,6 +143,7 @@ def network(tmp_path_factory):
         )
         pay_file(mixed, "--batch", "may")
         pay_file(mixed)
+        returned_payments.append(pay_and_return(mixed))
         wait_until_pruned(mixed)
         yield mixed
     finally:
@@ -117,6 +156,18 @@ def test_named_batch_is_paid_once_and_unnamed_file_recurs(network):
     (error,) = pay_file(network, "--batch", "may", amount="5.00", exit_code=2)["faults"]
     assert "different details" in error["sentence"]
     assert pay_file(network)["settled_before"] == 0
+
+
+async def test_books_cannot_hide_or_shrink_a_pruned_return(network, returned_payments, monkeypatch):
+    payment, report = returned_payments[0], SimpleNamespace(pending_minor="0")
+    monkeypatch.setattr(BooksClient, "fetch_returned_amount", AsyncMock(return_value=report))
+    file, token = network.folder / "own.json", network.token(OWN)
+    async with Wallet.connect(file, None, payment.account, token) as wallet:
+        report.settled_minor = "100"
+        assert await fetch_returned_amount(wallet, payment, [], BUSY_S) == (1_00, 0)
+        for report.settled_minor in ("0", "99"):
+            with pytest.raises(Unreachable, match="true amount"):
+                await fetch_returned_amount(wallet, payment, [], 0)
 
 
 def test_pruned_rejection_is_retried_once(network):

@@ -15,14 +15,13 @@ from msgspec.structs import replace
 from tallystick import BlockingWallet, Wallet
 from tallystick.cli.bootstrap import tokens
 from tallystick.cli.site.files import edit_settings
-from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.proofs.uetr_ids import derive_claim_id, derive_payment_id
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Interim, Rejected, Settled
-from tallystick.wallet.core.refund_ids import derive_claim_id
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
 from tests.e2e.screening_files import KEY, write_service_files

@@ -138,6 +138,8 @@ NODE = {
     "GET /v1/feed": allow(INSTITUTIONS, 400),  # the network is not confidential
     "GET /v1/feed/base-state": allow(INSTITUTIONS, 400),
     "POST /v1/assessments": allow(INSTITUTIONS, 400),  # the request has no key proof
+    # `tests/e2e/test_gateway_ledger.py` covers complete queries.
+    "POST /v1/accounts/{account}/returns": allow(OWNERS - {"read:accounts"}, 400),
     "POST /v1/accounts/{account}/ids": allow(OWNERS - {"read:accounts"}),
     **for_routes(
         allow(NETWORK),
@@ -213,6 +215,7 @@ BOOKS_API = {
     "GET /v1/approvals": allow(APPROVERS),
     "GET /v1/approvals/{approval}": allow(APPROVERS, 404),
     "GET /v1/approval-batches/{batch}": allow(APPROVERS, 404),
+    "POST /v1/file-approvals/find": allow(APPROVERS),
     # `test_approvals.py` covers complete requests.
     **for_routes(
         allow(SUBMITTERS, 400),
@@ -398,6 +401,7 @@ RPC = '{"jsonrpc": "2.0", "id": 1, "method": "eth_chainId"}'
 BODIES = {
     "POST /v1/transactions": '{"transactions": ["$signed"]}',
     "POST /v1/accounts/{account}/ids": '{"ids": ["$id"]}',
+    "POST /v1/file-approvals/find": '{"account": "$account", "ids": ["$id"]}',
     "PUT /v1/references": '{"references": [{"account": "$account", "id": "$id", "reference": "a"}]}',
     "POST /v1/payments/{account}/{id}/notes": '{"text": "checked"}',
     "POST /v1/iso20022/outbox/ack": '{"ids": []}',

@@ -57,6 +57,7 @@ NEVER_SUCCEEDS = {
         "GET /v1/incoming-findings",
         "GET /v1/operations/backup",
         "GET /v1/why-stalled",
+        "POST /v1/accounts/{account}/returns",
         "POST /v1/assessments",
         "POST /v1/operations/hand-over",
         "POST /v1/operations/ready",

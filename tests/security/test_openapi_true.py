@@ -235,6 +235,7 @@ def check_get_routes(network: RealNetwork, edge: RawHttpsClient) -> set[str]:
         "assessments",
         "hand_over",
         "used_ids",
+        "returns",
         "ready",
         "checkpoint",
         "absence",

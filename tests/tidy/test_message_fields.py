@@ -14,6 +14,7 @@ from tallystick.network.proofs.epoch_steps import EpochPage
 from tallystick.network.proofs.feed_pages import FeedPage, SignedFeedSummary
 from tallystick.network.proofs.id_statements import IdQuery, IdStatement, SignedResponse
 from tallystick.network.proofs.incoming_findings import IncomingBatch
+from tallystick.network.proofs.return_statements import ReturnQuery, ReturnStatement
 from tallystick.network.transport.address_descriptor import AddressDescriptor
 from tallystick.network.wire.frames import Channel
 from tallystick.network.wire.validator_survey import SurveyedNode
@@ -36,7 +37,15 @@ TYPES_BY_CHANNEL = {
 FEED_TYPES = (BlockRangeResponse, BlockRange, FeedPage, SignedFeedSummary, IncomingBatch, EpochPage)
 FILE_TYPES = (SignedReport,)
 REPORT_TYPES = (SurveyedNode, AddressDescriptor, ActivationStatus)
-ID_TYPES = (IdQuery, IdStatement, SignedResponse, RangeQuery, EntryRange)
+ID_TYPES = (
+    IdQuery,
+    IdStatement,
+    SignedResponse,
+    RangeQuery,
+    EntryRange,
+    ReturnQuery,
+    ReturnStatement,
+)
 ROW = re.compile(r"^\| `([\w.]+)` \| (.+?) \| \S.* \|$", re.MULTILINE)
 
 

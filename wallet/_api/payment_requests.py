@@ -393,8 +393,7 @@ class PaymentRequestsMixin(AuthorizationsMixin):
 
         The total refunded never exceeds the original payment's amount, even with concurrent
         refunds. The original payer and amount are read from the payment's receipt. If the access
-        token cannot read receipts, the wallet takes the payer and amount from the books service
-        without proof.
+        token cannot read receipts, f+1 validators confirm what the books service reports.
 
         After a partial capture, at most the captured amount can be refunded. Each payee of a split
         payment can refund only its own share.

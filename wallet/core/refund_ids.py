@@ -15,7 +15,6 @@ from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.ids import PaymentId
 
 _REFUND: Final = Tag(b"tallystick/refund")
-_CLAIM: Final = Tag(b"tallystick/repayment-claim")
 _CLAIM_NOTE: Final = b"refund-until:".ljust(24, b"\0")
 LABEL_BYTES: Final = 12
 _UNKEYED: Final = b"open"
@@ -27,13 +26,6 @@ def refund_id(height: int, index: int, number: int) -> PaymentId:
     index.
     """
     return PaymentId(_REFUND.hash(msgspec.msgpack.encode((height, index, number))))
-
-
-def derive_claim_id(height: int, index: int, repayment_id: bytes) -> PaymentId:
-    """Return the id of the marker that announces a refund or a return of the payment at the given
-    block height and index. `repayment_id` is the id of that refund or return.
-    """
-    return PaymentId(_CLAIM.hash(msgspec.msgpack.encode((height, index, repayment_id))))
 
 
 def encode_claim_deadline(valid_until_ms: int) -> bytes:

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from msgspec import structs
 
 from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
+from tallystick.network.proofs.uetr_ids import derive_claim_id
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
@@ -19,7 +20,6 @@ from tallystick.wallet.core.marker_transactions import build_marker, get_marker_
 from tallystick.wallet.core.outcomes import Outcome, Rejected
 from tallystick.wallet.core.refund_ids import (
     decode_claim_deadline,
-    derive_claim_id,
     encode_claim_deadline,
 )
 from tallystick.wallet.errors import OutcomeUnknown, Unreachable

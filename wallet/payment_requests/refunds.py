@@ -50,7 +50,10 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.history.cursors import Cursor
 from tallystick.wallet.history.entries import Entry, parse_position
-from tallystick.wallet.payment_requests.gateway_returns import fetch_returned_amount
+from tallystick.wallet.payment_requests.gateway_returns import (
+    fetch_returned_amount,
+    query_validators,
+)
 from tallystick.wallet.payment_requests.refund_claims import claim_refund, release_claim
 from tallystick.wallet.payment_requests.request_payer import (
     PayingWallet,
@@ -98,9 +101,10 @@ async def refund(
         height, index = parse_position(payment.place)
         labels = _build_refund_labels(wallet, payment, name, request)
         reference = encode_refund_reference(height, index, labels[0])
+    if payment.receipt is None:  # the books service could have hidden a UETR or raised the amount
+        await query_validators(wallet, payment, timeout_s, 0)
     # A held refund counts as refunded, because its release needs no further step by the payee.
-    refunded_total_minor = 0
-    attempt = 0
+    refunded_total_minor = attempt = 0
     last_refund: Settled | Interim | None = None
     cancelled_refund: Rejected | None = None
     outcomes: list[ReceiptOutcome] = []
@@ -175,6 +179,8 @@ async def fetch_refund_totals(
             settled_minor += _read_refund_amount_minor(outcome)
         elif isinstance(outcome, Interim):
             held_minor += _read_refund_amount_minor(outcome)
+    if derive_return_ids(payment.id):  # the validators need its signed legs
+        payment = await _fetch_proven_payment(wallet, payment, None)
     returns = await fetch_returned_amount(wallet, payment, earlier_outcomes, timeout_s)
     return settled_minor + returns.settled_minor, held_minor + returns.pending_minor
 

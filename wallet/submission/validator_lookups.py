@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -15,7 +15,16 @@ from tallystick.network.proofs.id_statements import (
     IdFinding,
     IdQuery,
     IdTally,
+    SignedResponse,
 )
+from tallystick.network.proofs.return_statements import (
+    RETURN_QUERY,
+    RETURN_STATEMENT,
+    ReturnQuery,
+    ReturnStatement,
+    find_agreed_statement,
+)
+from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.wallet.core.outcomes import ReceiptOutcome
@@ -28,7 +37,7 @@ from tallystick.wallet.errors import (
 )
 from tallystick.wallet.submission.used_ids_bulk import UsedIdsResponse
 from tallystick.wallet.transport.endpoints import READ, Endpoint, Endpoints, HttpAnswer, Silent
-from tallystick.wallet.transport.responses import read_json
+from tallystick.wallet.transport.responses import HexText, read_json
 from tallystick.wallet.verification.quorum import ResponseQuorum
 from tallystick.wallet.verification.response_checks import Checker
 
@@ -179,7 +188,49 @@ def needs_relay(endpoints: Endpoints, checker: Checker) -> bool:
     return ResponseQuorum(checker, endpoints).needed <= checker.members.faults
 
 
-class BulkLookup(ValidatorLookup):
+class _SignedLookup(ValidatorLookup):
+    """A round in which validators sign their responses, so that one can relay the others'."""
+
+    async def run(self) -> None:
+        """Ask the validators, and ask again if a response reveals that more of them must agree."""
+        faults = -1
+        while faults < self._checker.members.faults:
+            faults = self._checker.members.faults
+            self._quorum = ResponseQuorum(self._checker, self._endpoints)
+            self._unused_keys.clear()
+            await super().run()
+
+    @property
+    def _asks_for_relay(self) -> bool:
+        """Unless 2f+1 validators are listed, f faulty ones can leave too few."""
+        listed_count = self._quorum.count_validators(self._endpoints.primary_pins)
+        return listed_count <= 2 * self._checker.members.faults
+
+    async def _post_query(self, endpoint: Endpoint, path: str, body: bytes) -> HttpAnswer:
+        limit_s = self._endpoints.patience.answer_s
+        if self._asks_for_relay:
+            path += "&relay=yes" if "?" in path else "?relay=yes"
+            limit_s += RELAY_TIMEOUT_MS / 1_000
+        return await self._endpoints.call(endpoint, "POST", path, body=body, timeout_s=limit_s)
+
+    def _count_statements(
+        self,
+        response: HttpAnswer,
+        statements: Sequence[str],
+        query: bytes,
+        count: Callable[[SignedResponse, MemberSet], None],
+    ) -> None:
+        try:
+            for encoded in statements:
+                signed = SIGNED_RESPONSE.decode(bytes.fromhex(encoded))
+                if self._checker.verify_signed_response(signed, query):
+                    count(signed, self._checker.members)
+        except (Refused, ValueError) as error:
+            message = f"{response.node} returned an invalid statement about ids: {error}"
+            raise Untrusted(message) from None
+
+
+class BulkLookup(_SignedLookup):
     """One round of asking the validators which of several ids were used.
 
     Their signed statements are in `tally`. Earlier releases sign none, so `has_unused_quorum` also
@@ -204,10 +255,10 @@ class BulkLookup(ValidatorLookup):
         self._remembered_ids: set[str] = set()
         """Those that a node with an id history reports, with or without a signature."""
         self.accepts_pruned = False
-        # Unless 2f+1 are listed, f faulty validators can leave too few.
-        listed_count = self._quorum.count_validators(endpoints.primary_pins)
-        self._asks_for_relay = listed_count <= 2 * checker.members.faults
-        self._needs_relay = self._quorum.needed <= checker.members.faults
+
+    @property
+    def _needs_relay(self) -> bool:
+        return self._quorum.needed <= self._checker.members.faults
 
     @property
     def lacks_relay(self) -> bool:
@@ -238,26 +289,19 @@ class BulkLookup(ValidatorLookup):
 
     async def _send_request(self, endpoint: Endpoint) -> HttpAnswer:
         path = f"/v1/accounts/{self._account.hex()}/ids?nonce={self.tally.query.nonce.hex()}"
-        limit_s = self._endpoints.patience.answer_s
-        if self._asks_for_relay:
-            path += "&relay=yes"
-            limit_s += RELAY_TIMEOUT_MS / 1_000
-        return await self._endpoints.call(
-            endpoint, "POST", path, body=self._body, timeout_s=limit_s
-        )
+        return await self._post_query(endpoint, path, self._body)
 
     def _handle_response(self, http_response: HttpAnswer) -> None:
         if 400 <= http_response.status < 500 and http_response.status != 429:
             return  # an older release lacks the route, or the token may not use it
         response = read_json(http_response, UsedIdsResponse)
         try:
-            for encoded in response.statements:
-                signed = SIGNED_RESPONSE.decode(bytes.fromhex(encoded))
-                if self._checker.verify_signed_response(signed, self.tally.encoded_query):
-                    self.tally.add_response(signed, self._checker.members)
-        except (Refused, ValueError) as error:
-            message = f"{http_response.node} returned an invalid statement about ids: {error}"
-            raise Untrusted(message) from None
+            self._count_statements(
+                http_response,
+                response.statements,
+                self.tally.encoded_query,
+                self.tally.add_response,
+            )
         finally:
             self.used_ids.update(payment_id.hex() for payment_id in self.tally.claimed_ids)
         self.used_ids.update(response.used)
@@ -266,6 +310,56 @@ class BulkLookup(ValidatorLookup):
         if response.complete or self.accepts_pruned:
             self._unused_keys.add(http_response.key)
             self.pruned |= not response.complete
+
+
+class _ReturnsResponse(msgspec.Struct, frozen=True):
+    statements: tuple[HexText, ...]
+
+
+class ReturnsLookup(_SignedLookup):
+    """One round of asking the validators how much of a payment the payee's bank has returned."""
+
+    def __init__(self, endpoints: Endpoints, checker: Checker, query: ReturnQuery) -> None:
+        super().__init__(endpoints, checker, AccountId(query.leg.creditor), PaymentId(query.id))
+        self._query = RETURN_QUERY.encode(query)
+        self._statements: dict[int, dict[int, ReturnStatement]] = {}
+        self._outdated_keys: set[bytes] = set()
+
+    @property
+    def statements(self) -> list[ReturnStatement]:
+        """One statement from each validator that has signed in the current epoch."""
+        return list(self._statements.get(self._checker.members.epoch, {}).values())
+
+    @property
+    def agreed(self) -> ReturnStatement | None:
+        # One node could sign with retired keys. Another's response reveals the current epoch.
+        if not (self._asks_for_relay or self.has_quorum):
+            return None
+        return find_agreed_statement(self.statements, self._checker.members.faults)
+
+    @property
+    def is_done(self) -> bool:
+        return self.agreed is not None
+
+    @property
+    def is_unsupported(self) -> bool:
+        """Whether f+1 validators run a release without this query."""
+        return self._quorum.is_reached(self._outdated_keys)
+
+    async def _send_request(self, endpoint: Endpoint) -> HttpAnswer:
+        body = msgspec.json.encode({"query": self._query.hex()})
+        return await self._post_query(endpoint, f"/v1/accounts/{self._account.hex()}/returns", body)
+
+    def _handle_response(self, response: HttpAnswer) -> None:
+        if response.status == 404:
+            self._outdated_keys.add(response.key)
+        else:
+            statements = read_json(response, _ReturnsResponse).statements
+            self._count_statements(response, statements, self._query, self._add_statement)
+
+    def _add_statement(self, signed: SignedResponse, members: MemberSet) -> None:
+        statement = RETURN_STATEMENT.decode(signed.payload)
+        self._statements.setdefault(members.epoch, {})[signed.signature.signer] = statement
 
 
 class _PrunedProblem(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ from sqlalchemy import select
 
 from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, Status
-from tallystick.network.proofs.uetr_ids import derive_return_ids
+from tallystick.network.proofs.uetr_ids import derive_claim_id, derive_return_ids
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.parameters import parse_path_bytes
@@ -26,7 +26,6 @@ from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.gaps import require_no_blocking_gap
 from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.wallet.core.refund_ids import derive_claim_id
 
 
 class Returned(Model):

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 from tallystick.network.iso20022.values import Return
 from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.proofs.uetr_ids import derive_claim_id
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
@@ -38,7 +39,7 @@ from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import build_marker
 from tallystick.wallet.core.outcomes import Rejected
-from tallystick.wallet.core.refund_ids import decode_claim_deadline, derive_claim_id, refund_id
+from tallystick.wallet.core.refund_ids import decode_claim_deadline, refund_id
 from tallystick.wallet.keys.external import run_signing
 from tallystick.wallet.payment_requests.refunds import REFUNDS_MAX
 

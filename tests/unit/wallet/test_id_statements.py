@@ -1,6 +1,7 @@
 """The wallet's conclusions from the ids that pruned validators remember, without books."""
 
 import asyncio
+import json
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -14,11 +15,13 @@ from tallystick.network.proofs import id_statements
 from tallystick.network.proofs.cosignatures import Cosignature, build_read_key_message
 from tallystick.network.proofs.id_statements import IdQuery, IdStatement, IdUse, SignedResponse
 from tallystick.network.proofs.receipts import Status
-from tallystick.network.proofs.uetr_ids import derive_payment_id, derive_return_ids
+from tallystick.network.proofs.return_statements import RETURN_STATEMENT, ReturnStatement
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.wallet.errors import Archived, Unreachable
 from tallystick.wallet.history.client import BooksClient
 from tallystick.wallet.payment_requests import gateway_returns
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore, Word
+from tallystick.wallet.submission.validator_lookups import ReturnsLookup
 from tallystick.wallet.verification import epoch_download
 from tests.unit.wallet import fake_cluster
 from tests.unit.wallet.fake_cluster import LONG_TIMEOUTS, FakeCluster
@@ -27,6 +30,15 @@ from tests.unit.wallet.networks import NOW_MS, small_network
 
 ID = derive_payment_id("pacs.008", "eb6305c9-1f7f-49de-aed0-16487c27b42d")
 PAID = IdUse(7, 0, 1, Status.SETTLED)
+PAYMENT = SimpleNamespace(
+    id=ID,
+    place="3-0",
+    payment_place="3-0",
+    counterparty=b"p" * 20,
+    moved="1.00",
+    asset="USD",
+    receipt=None,
+)
 
 
 def derive_key(signer, epoch):
@@ -58,10 +70,12 @@ class Validators:
         verifier._newest_members = replace(known, epoch=epoch, members=members)
 
     def sign(self, query, signer, epoch, uses):
+        payload = id_statements.ID_STATEMENT.encode(IdStatement(NOW_MS, 1, True, uses))
+        return self.sign_payload(id_statements.ID_QUERY.encode(query), signer, epoch, payload)
+
+    def sign_payload(self, encoded_query, signer, epoch, payload):
         key, checker = derive_key(signer, epoch), self.wallet.checker
         domain, public_key = (checker._verifier.chain, checker.genesis.lane), bytes(key.verify_key)
-        payload = id_statements.ID_STATEMENT.encode(IdStatement(NOW_MS, 1, True, uses))
-        encoded_query = id_statements.ID_QUERY.encode(query)
         messages = (
             build_read_key_message(*domain, epoch, public_key),
             id_statements.build_response_statement(*domain, encoded_query, payload),
@@ -118,6 +132,34 @@ async def test_use_is_found_after_keys_change(validators, has_leaked_keys):
     assert caught.value.use == PAID
 
 
+@pytest.mark.parametrize("lists_one", [False, True])
+async def test_lookup_is_repeated_if_the_validator_set_has_grown(
+    validators, monkeypatch, lists_one
+):
+    async def learn_larger_set(*arguments):
+        verifier._newest_members = known
+        await validators.learn_epoch(*arguments)
+
+    async def respond(node, request):
+        if "relay" in request.query:
+            validators.forge_first_response = lambda query, _: [
+                validators.sign(query, signer, 2, ()) for signer in signers
+            ]
+        return await respond_alone(node, request)
+
+    if lists_one:
+        validators.wallet = await validators.cluster.start(settle_all, patience=LONG_TIMEOUTS)
+        validators.cluster.nodes.reverse()
+    wallet, respond_alone = validators.wallet, validators.respond
+    verifier = wallet.checker._verifier
+    known, signers = verifier.newest_members, wallet.checker.members.ids[:2]
+    verifier._newest_members = replace(known, members=known.members[:3])
+    assert wallet.checker.members.faults == 0
+    monkeypatch.setattr(epoch_download, "download_epoch_steps", learn_larger_set)
+    monkeypatch.setattr(validators, "respond", respond)
+    assert (await wallet.used_ids.query_validators(wallet.account, [ID])).tally.is_complete
+
+
 async def test_one_false_claim_does_not_block_a_payment(validators):
     validators.forge_first_response = lambda query, signer: [
         validators.sign(query, signer, 2, ((ID, PAID),))
@@ -167,20 +209,44 @@ async def test_books_expose_the_only_listed_validator_if_it_relays_nothing(valid
         assert await ask() == result
 
 
-async def test_pruned_return_from_another_account_stops_a_refund(validators, monkeypatch):
-    wallet, gateway = validators.wallet, b"g" * 20
-    bank = wallet.checker.genesis.participants[0].id
-    monkeypatch.setattr(
-        wallet.reader, "balance", AsyncMock(return_value=SimpleNamespace(participant=bank))
+@pytest.mark.parametrize(
+    ("votes", "settled_minor"),
+    [
+        ([(0, 1, 0), (1, 1, 5), (2, 1, 5)], 5),
+        ([(0, 1, 0)] * 2, None),
+        ([(0, 0, 0), (1, 0, 0)], None),
+    ],
+    ids=["one liar", "repeated signer", "retired keys"],
+)
+async def test_returned_amount_needs_enough_current_validators(
+    validators, monkeypatch, votes, settled_minor
+):
+    async def relay(lookup, endpoint):
+        ids, encode = wallet.checker.members.ids, RETURN_STATEMENT.encode
+        statements = [
+            validators.sign_payload(
+                lookup._query, ids[node], epoch, encode(ReturnStatement(amount))
+            )
+            for node, epoch, amount in votes
+        ]
+        body = json.dumps({"statements": statements}).encode()
+        return SimpleNamespace(status=200, body=body, node=endpoint.name, key=endpoint.entry.pin)
+
+    wallet = validators.wallet
+    monkeypatch.setattr(ReturnsLookup, "_send_request", relay)
+    lookup = ReturnsLookup(
+        wallet.endpoints, wallet.checker, gateway_returns._build_query(wallet, PAYMENT, 0)
     )
-    monkeypatch.setattr(
-        gateway_returns, "fetch_settlement_account", AsyncMock(return_value=gateway)
-    )
-    monkeypatch.setattr(gateway_returns, "fetch_funded_accounts", AsyncMock(return_value=[gateway]))
-    payment = SimpleNamespace(id=ID, place="3-0")
-    first_id, second_id, *_ = derive_return_ids(ID)
-    validators.uses[gateway, first_id] = replace(PAID, status=Status.REJECTED)
-    assert await gateway_returns.fetch_returned_amount(wallet, payment, [], None) == (0, 0)
-    validators.uses[gateway, second_id] = PAID
-    with pytest.raises(UsedBefore, match="already paid"):
-        await gateway_returns.fetch_returned_amount(wallet, payment, [], None)
+    await lookup.run()
+    assert (lookup.agreed and lookup.agreed.settled_minor) == settled_minor
+
+
+async def test_validators_of_an_earlier_release_leave_returns_to_the_books(validators, monkeypatch):
+    wallet = validators.wallet
+    monkeypatch.setattr(wallet.reader, "balance", AsyncMock(side_effect=Archived("Pruned.")))
+    fetch = AsyncMock(return_value=SimpleNamespace(settled_minor="7", pending_minor="0"))
+    monkeypatch.setattr(BooksClient, "fetch_returned_amount", fetch)
+    assert await gateway_returns.fetch_returned_amount(wallet, PAYMENT, [], None) == (7, 0)
+    fetch.side_effect = Unreachable("It is down.")
+    with pytest.raises(Unreachable):
+        await gateway_returns.fetch_returned_amount(wallet, PAYMENT, [], None)
