@@ -36,8 +36,8 @@ LONG = pytest.mark.long, pytest.mark.timeout(1_800)
     [
         pytest.param("pbft", [9], COMMON_CASES, id="pbft"),
         pytest.param("raft", [5, 18], COMMON_CASES, id="raft"),
-        pytest.param("pbft", range(20), CASES, marks=LONG, id="pbft-long"),
-        pytest.param("raft", range(20), CASES, marks=LONG, id="raft-long"),
+        pytest.param("pbft", range(24), CASES, marks=LONG, id="pbft-long"),
+        pytest.param("raft", range(24), CASES, marks=LONG, id="raft-long"),
     ],
 )
 def test_level_8_keeps_every_invariant(engine: Engine, numbers: range, cases: set[str]) -> None:
@@ -67,7 +67,7 @@ def ignore(*_: object) -> None:
     [
         ((block_end, "block_returned_funds", ignore), 17, "freed the funds of a paused payment"),
         ((Profile, "count_towards_daily_limit", ignore), 5, "passed the 24-hour limit"),
-        ((validator_keys, "follow_moves", lambda *args: args[2]), 3, "defeated the removal"),
+        ((validator_keys, "follow_moves", lambda *args: args[2]), 23, "defeated the removal"),
         (
             (restrictions, "approve_change", lambda *_, **__: None),
             SEPARATED_FROM - GUARDED_FROM,
