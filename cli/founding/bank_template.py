@@ -37,7 +37,7 @@ four_eyes = true
 # readers = ["Rui Costa"]             # staff who only read
 
 # Your payment hub's interbank payments all have a UETR. If none has, as in SEPA, set "txid".
-payment_id = "uetr"                   # "any" accepts both, and is slower
+payment_id = "uetr"                   # permanent once used; "any" accepts both, and is slower
 # schedule_orders = true              # keep customers' orders for later dates and holidays
 # instant = true                      # once your payment hub answers offers of instant payments
 

@@ -149,6 +149,7 @@ class IsoConfig:
     payment_id: Literal["any", "uetr", "txid"] = "any"
     """Whether every pacs.008 and pacs.009 has a UETR (`uetr`), or none has (`txid`). The other form
     is refused. With `any`, each payment with a `TxId` costs one more transaction and block.
+    `uetr` is permanent once the gateway has used it.
     """
     structured_addresses: bool = False
     """Whether payments in both directions must have each town and country in its own field."""

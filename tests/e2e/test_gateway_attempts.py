@@ -158,7 +158,8 @@ async def test_new_value_date_is_a_retry_only_after_missed_date(net, new_gateway
         assert await hub.answers(payment_on(paid, -1)) == ["ACSC"]
         assert await hub.answers(payment_on(paid, 0)) == ["RJCT AM05"]
     async with run_gateway(new_gateway_dir()) as hub:
-        assert await hub.answers(payment_on(paid, 0)) == ["ACSC"]
+        assert await hub.answers(payment_on(paid, 0)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(paid, -1)) == ["ACSC"]
     assert await fetch_payee_balance(net) == before + 1_00
 
 

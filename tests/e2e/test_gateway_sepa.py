@@ -1,8 +1,10 @@
 """Declared payment ids, batches, address lines and scheduled orders, across restores."""
 
+import asyncio
 import itertools
 import re
 import uuid
+from dataclasses import replace
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -11,13 +13,24 @@ from msgspec import structs
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.business_calendar import NO_CALENDAR
+from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.wire.digest import Tag
 from tallystick.services.iso.delivery.sender import DeliveryFailure
+from tallystick.services.iso.payment import declared_forms, other_accounts
 from tallystick.services.iso.payment.declared_forms import DeclaredForms
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, unknown_result
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.store import order_files
-from tests.e2e.gateway import build_customer_file, execute_sql, fetch_payee_balance, run_gateway
+from tallystick.wallet.keys.signers import LocalSigner
+from tests.e2e.gateway import (
+    build_customer_file,
+    build_evidence,
+    execute_sql,
+    fetch_payee_balance,
+    run_gateway,
+)
 from tests.e2e.gateway_calendar import (
     RECALL,
     STATUS,
@@ -37,6 +50,18 @@ from tests.unit.network.iso20022.samples import DAY, to_batch
 
 __all__ = ["net", "new_gateway_dir", "txid", "uetr"]
 SETTINGS = ("uetr", "txid", "any")
+
+
+@pytest.fixture(autouse=True)
+def forget_declarations(monkeypatch):
+    """Start a new sequence of markers, because `uetr` is permanent on the shared network."""
+
+    def forget():
+        tag = Tag(b"tallystick/test/" + uuid.uuid4().hex[:12].encode())
+        monkeypatch.setattr(declared_forms, "_MARKER_ID", tag)
+
+    forget()
+    return forget
 
 
 @pytest.fixture
@@ -80,9 +105,10 @@ async def send(hub, text):
     ],
 )
 async def test_other_form_is_not_paid_after_a_change(
-    net, new_gateway_dir, no_wait, claims, first, second
+    net, new_gateway_dir, no_wait, claims, forget_declarations, first, second
 ):
     for form in SETTINGS[:2] if first == "any" else [first]:
+        forget_declarations()
         txid, uetr = uuid.uuid4().hex, str(uuid.uuid4())
         original, copy = sepa_payment(txid, uetr), sepa_payment(txid)
         if form == "txid":
@@ -100,11 +126,9 @@ async def test_other_form_is_not_paid_after_a_change(
             statuses = await hub.answers(sepa_about(STATUS, txid), sepa_about(RECALL, txid))
             assert statuses == ["ACSC" if form == "txid" else "PDNG", "RJCR NARR"]
             assert "safe to resend" not in "".join(hub.responses)
-            # After leaving `uetr`, the payee's bank stops this copy (`test_sepa_payments.py`).
-            if first != "uetr" or second == "uetr":
-                assert await send(hub, copy) == [
-                    {"any": "ACSC", "txid": "PDNG", "uetr": "refused"}[first]
-                ]
+            assert await send(hub, copy) == [
+                {"any": "ACSC", "txid": "PDNG", "uetr": "refused"}[first]
+            ]
         for restored in (unsigned_backup, folder):
             async with run_gateway(restored, payment_id=second) as hub:
                 assert set(await send(hub, copy)) == {"ACSC"}
@@ -133,21 +157,20 @@ async def test_running_instance_follows_a_change_and_the_new_form_waits(
     net, new_gateway_dir, no_wait, claims, txid, uetr
 ):
     async with (
-        run_gateway(new_gateway_dir(), payment_id="uetr") as old,
-        run_gateway(new_gateway_dir(), payment_id="txid") as new,
+        run_gateway(new_gateway_dir(), payment_id="txid") as old,
+        run_gateway(new_gateway_dir(), payment_id="uetr") as new,
     ):
-        assert await send(old, sepa_payment(f"{txid}-1", str(uuid.uuid4()))) == ["ACSC"]
+        assert await send(old, sepa_payment(f"{txid}-1")) == ["ACSC"]
+        await old.take(sepa_payment(txid))
         forms = new.gateway.worker._parts.processor.transaction_claims.forms
         forms._valid_for_ms = 600_000
-        assert await send(new, sepa_payment(txid)) == ["PDNG"]
+        assert await send(new, sepa_payment(txid, uetr)) == ["PDNG"]
         assert "payment_id has changed" in new.responses[0]
         assert not claims
-        assert await send(old, sepa_payment(txid, uetr)) == ["ACSC"]
+        assert await old.process_messages() == ["ACSC"]
         before = await fetch_payee_balance(net)
         assert len(claims) == 1
         assert await new.process_messages() == ["ACSC"]
-    async with run_gateway(new_gateway_dir(), payment_id="uetr") as hub:  # ends the wait
-        await hub.answers(sepa_about(STATUS, f"{txid}-2"))
     assert await fetch_payee_balance(net) == before
 
 
@@ -226,3 +249,73 @@ async def test_order_for_a_holiday_is_paid_on_the_next_business_day(
             assert await hub.process_messages() == []
         assert min(dates) >= TODAY
         assert await hub.process_messages() == ["ACSC"]
+
+
+@pytest.mark.parametrize("is_block_lost", [False, True])
+async def test_uetr_is_permanent(net, new_gateway_dir, txid, uetr, monkeypatch, is_block_lost):
+    async def lose_markers(self, account, id_):
+        use = await look_up(self, account, id_)
+        if use and use.note and is_block_lost and not use.note.startswith(b"TxId"):
+            return replace(unknown_result("The block is pruned."), remembered_status="RJCT")
+        return use
+
+    before, look_up = await fetch_payee_balance(net), DuplicateCheck._look_up_id
+    async with run_gateway(new_gateway_dir(), payment_id="uetr") as hub:
+        assert await send(hub, sepa_payment(txid, uetr)) == ["ACSC"]
+    monkeypatch.setattr(DuplicateCheck, "_look_up_id", lose_markers)
+    async with run_gateway(new_gateway_dir(), payment_id="any") as hub:
+        assert await send(hub, sepa_payment(txid)) == ["PDNG"]
+        assert "permanent" in hub.responses[0]
+        assert await send(hub, sepa_payment(f"{txid}-1")) == ["refused"]
+        assert await send(hub, sepa_payment(txid, uetr)) == ["ACSC", "ACSC"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+@pytest.mark.parametrize("setting", ["txid", "uetr"])
+async def test_only_the_message_that_was_paid_gets_its_status_after_a_restore(
+    net, new_gateway_dir, txid, uetr, setting
+):
+    ids, before = (txid, uetr if setting == "uetr" else None), await fetch_payee_balance(net)
+    for _ in range(2):  # each copy has a new MsgId
+        async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
+            assert await send(hub, sepa_payment(*ids)) == ["ACSC"]
+    async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
+        other = sepa_payment(*ids).replace("Boulangerie", "Boucherie")
+        assert await send(hub, other) == ["RJCT AM05"]
+        assert await hub.answers(sepa_about(STATUS, *ids)) == ["ACSC"]
+        assert await send(hub, sepa_payment(*ids)) == ["ACSC"]
+        for text, status in (sepa_payment(*ids), b">ACSC<"), (other, b">AM05<"):
+            result = await hub.gateway.inbox._intake.ingest_request(text.encode())
+            (content,) = await hub.gateway.worker._parts.answers.read_contents(result.repeated)
+            assert status in content
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_payment_without_a_fingerprint_needs_the_word_of_the_payees_bank(
+    net, new_gateway_dir, uetr
+):
+    async def deliver(bank, payments):
+        return [build_evidence(bank, payments[0].to_outbound(b"", None), roots.pop())]
+
+    roots, id_ = [b"\1" * 32, b"\2" * 32], derive_payment_id("pacs.008", uetr)
+    async with run_gateway(new_gateway_dir()) as hub, net.wallet("bank-a") as bank:
+        assert await bank.pay(net.account("bank-b"), "1.00", "EUR", id=id_, payload_root=roots[0])
+        hub.gateway.worker._parts.processor.statuses._deliver = deliver
+        assert await hub.answers(payment_on(uetr, 0)) == ["PDNG"]
+        assert await hub.process_messages() == ["ACSC"]
+
+
+@pytest.mark.parametrize(("tier", "status"), [(2, "ACSC"), (3, "PDNG")])
+async def test_customer_cannot_stop_a_payment_of_a_running_gateway(
+    net, new_gateway_dir, uetr, monkeypatch, tier, status
+):
+    key = LocalSigner.generate()
+    account = await asyncio.to_thread(net.open_account, "bank-a", key, tier)
+    await asyncio.to_thread(net.fund, account, "1.00", "EUR")
+    async with net.wallet("bank-a", account, key) as other:
+        started_ms = unix_ms() - other.terms.max_validity_ms
+        id_ = derive_payment_id("pacs.008", uetr)
+        assert await other.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
+    monkeypatch.setattr(other_accounts, "unix_ms", lambda: started_ms)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, 0)) == [status]

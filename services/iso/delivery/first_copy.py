@@ -9,6 +9,14 @@ so that earlier releases can still decode the response.
 import re
 from typing import Final, NamedTuple
 
+from msgspec import structs
+
+from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
+from tallystick.services.iso.store.interbank_store import Row, State
+
+CONFLICTING_MESSAGE: Final = "a different message was already accepted for this payment"
+ALREADY_PAID: Final = "this payment has already been made"
+"""Starts a rejection whose values may only confirm the message of an existing payment."""
 _HEADER: Final = re.compile(r"<GrpHdr><MsgId>([^<]*)</MsgId><CreDtTm>([^<]*)</CreDtTm>")
 _DATE: Final = re.compile(r"(?<=<IntrBkSttlmDt>)[^<]*")
 _TEXT: Final = 'the accepted copy has CreDtTm "{1}", IntrBkSttlmDt "{2}" and MsgId "{0}"'
@@ -46,3 +54,22 @@ def parse_copy_fields(text: str) -> CopyFields | None:
     """Return the values that a rejection names, if any."""
     match = _TEXT_PATTERN.search(text)
     return CopyFields(**match.groupdict()) if match else None
+
+
+def is_same_message(first: AnnouncedPayment | Notice, second: AnnouncedPayment | Notice) -> bool:
+    """Return whether two messages are equal, ignoring the header, salt and deadline."""
+    if isinstance(first, AnnouncedPayment) and isinstance(second, AnnouncedPayment):
+        second = structs.replace(second, salt=first.salt, until_ms=first.until_ms)
+    return first == structs.replace(second, head=first.head)
+
+
+def describe_conflict(
+    row: Row, first: AnnouncedPayment | Notice | None, second: AnnouncedPayment | Notice
+) -> str:
+    """Explain a conflict, with what the sender needs to rebuild the first copy."""
+    if isinstance(first, AnnouncedPayment):
+        fields = extract_copy_fields(first.document)
+        if is_same_message(first, structs.replace(second, document=fields.apply(second.document))):
+            text = CONFLICTING_MESSAGE if row.state is State.PENDING else ALREADY_PAID
+            return f"{text}; {fields.describe()}"
+    return CONFLICTING_MESSAGE

@@ -7,6 +7,9 @@ from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.digest import ZERO
+from tallystick.services.books.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import build_rejection
 from tallystick.services.iso.messages.message_ids import get_uetr
@@ -49,7 +52,7 @@ def reject_repeated_transactions(
 
 
 def reject_unsettled_notices(
-    connection: Connection, sender: int, notices: Sequence[Notice]
+    snapshot: ReadSnapshot, sender: int, own_bank: int, notices: Sequence[Notice]
 ) -> dict[bytes, RejectedMessage]:
     """Reject notices about payments that have not settled between the two banks.
 
@@ -57,10 +60,15 @@ def reject_unsettled_notices(
     The reply is the same whether or not the hub has the payment, so it cannot reveal a hit.
     """
     payment_keys = [_derive_payment_key(sender, notice) for notice in notices]
-    stored_rows = interbank_store.fetch_rows(connection, payment_keys)
+    stored_rows = interbank_store.fetch_rows(snapshot.connection, payment_keys)
     rejections = {}
     for notice, key in zip(notices, payment_keys, strict=True):
         row = stored_rows.get(key)
+        if row is None and key.side is Side.SENT:  # a restore may have lost the message
+            has_id = snapshot.tables.payments.c.id_end == id_suffix(key.id)
+            legs = read_credit_legs(snapshot, sender, has_id)
+            if any((leg.id, leg.payer_bank) == (key.id, own_bank) for leg in legs):
+                continue
         if row is None or row.root == ZERO:
             rejections[bytes(notice.notice)] = build_rejection(
                 notice.notice, "NOOR", "no such payment was exchanged between the two banks"

@@ -64,7 +64,9 @@ MISSING_MAX: Final = 100_000
 RETRY_MS: Final = 30_000
 """Longest delay before a message is requested again."""
 GIVE_UP_MS: Final = 7 * 24 * 3_600_000
-"""How long a running gateway keeps requesting a message."""
+"""How long a running gateway requests a message at that rate."""
+CASE_RETRY_MS: Final = 600_000
+"""Interval at which the messages of open cases are requested, whatever the earlier replies."""
 FIRST_SEARCH_MS: Final = 24 * 3_600_000
 """How far back the search starts if the store has no position yet."""
 SAVE_INTERVAL_MS: Final = 60_000
@@ -106,7 +108,7 @@ class LostMessages:
         self._position: int | None = None
         """The ledger position up to which payments have been read."""
         self._missing: dict[CreditLeg, MissingMessage] = {}
-        self._saved_ms = 0
+        self._saved_ms = self._retried_ms = 0
 
     async def start(self) -> int:
         """Store and return where the search begins, so that reports know what is unchecked."""
@@ -173,8 +175,14 @@ class LostMessages:
             message.needs_case &= leg.position not in overdue_positions
             if not message.needs_case and message.retry_ms is None:
                 del self._missing[leg]
-        if hit_ids := await books.run_query(self._find_resolved_hits):
+        hit_ids, unresolved = await books.run_query(self._check_open_hits)
+        if hit_ids:
             await books.database.write_durably(self._clear_open_hits, hit_ids)
+        if self._sender and now_ms - self._retried_ms >= CASE_RETRY_MS:
+            self._retried_ms, ids = now_ms, defaultdict[int, set[bytes]](set)
+            for leg in unresolved - self._missing.keys():
+                ids[leg.payer_bank].add(leg.id)
+            await asyncio.gather(*(self._sender.request_resend(bank, [*ids[bank]]) for bank in ids))
 
     async def _request(self, bank: int, legs: Sequence[CreditLeg], now_ms: int) -> None:
         """Ask one bank for messages, and stop asking for those that have arrived or never will."""
@@ -226,21 +234,27 @@ class LostMessages:
             for credit in build_credits(snapshot, self._bank, legs, self._clock_ms())
         ]
 
-    def _find_resolved_hits(self, snapshot: ReadSnapshot) -> list[bytes]:
-        """Return the open hits of the credits whose messages have arrived since."""
+    def _check_open_hits(self, snapshot: ReadSnapshot) -> tuple[list[bytes], set[CreditLeg]]:
+        """Return the open hits whose messages have arrived since, and the credits without one."""
         query = select(BLOCKED.c.hit, BLOCKED.c.digest).join(HITS, HITS.c.id == BLOCKED.c.hit)
         rows = snapshot.connection.execute(query.filter_by(bank=self._bank, state="open")).all()
-        payments, hit_ids = snapshot.tables.payments.c, []
+        payments, hit_ids, unresolved = snapshot.tables.payments.c, [], set[CreditLeg]()
         for batch in batched(
             row for row in rows if row.hit == derive_hit_id(NO_MESSAGE, row.digest)
         ):
             is_held = payments.digest_end.in_([id_suffix(row.digest) for row in batch])
             legs = read_credit_legs(snapshot, self._bank, is_held & payments.request.is_not(None))
             missing = {leg.position for leg in select_without_message(snapshot, self._vault, legs)}
+            keys = [derive_received_key(leg) for leg in legs]
+            stored = {
+                *interbank_store.existing_keys(snapshot.connection, keys),
+                *fetch_offers(snapshot.connection, keys),
+            }
+            unresolved.update(leg for leg in legs if derive_received_key(leg) not in stored)
             legs = [leg for leg in legs if leg.position not in missing and parse_uetr_id(leg.id)]
             resolved = build_credits(snapshot, self._bank, legs, 0)
             hit_ids += [derive_hit_id(NO_MESSAGE, credit.blocked.digest) for credit in resolved]
-        return hit_ids
+        return hit_ids, unresolved
 
     def _clear_open_hits(self, connection: Connection, hit_ids: Sequence[bytes]) -> None:
         """The amounts stay blocked until the fraud service has found their messages clear."""

@@ -26,6 +26,7 @@ from tallystick.services.books.compliance.screening.hits import holds_back_hits
 from tallystick.services.books.compliance.screening.lists import read_current_digest
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.local_identity import AcceptanceTimes
 from tallystick.services.iso.delivery.outbox import Outbox
@@ -105,7 +106,10 @@ class ReceivedOffers:
         offers, verdicts, new_ids = {}, {}, {}
         for key, (item, message) in messages.items():
             if key in stored:  # as a plain message, it would be acknowledged without an answer
-                if key.id not in deadlines_ms or key not in known:
+                may_acknowledge = key.id in deadlines_ms or self._is_paid(
+                    snapshot, stored[key], item
+                )
+                if not may_acknowledge or key not in known:
                     verdicts[key] = instant_terms.NO_ANSWER
             elif key in plain and key not in known:
                 if offer := self._rebuild_offer(snapshot, key, item, message, accepted_ms):
@@ -211,6 +215,17 @@ class ReceivedOffers:
             return deadline
         is_valid = instant_terms.is_instant(message) and key.id in list_message_keys(message)
         return None if is_valid and deadline == announced_ms else _INVALID
+
+    def _is_paid(self, snapshot: ReadSnapshot, offer: Offer, item: AnnouncedPayment) -> bool:
+        """Return whether an accepted offer was paid, so that a restored payer may confirm it.
+
+        Waiting for its status would reveal a hit.
+        """
+        if offer.answered_ms is None or offer.refusal or offer.status == REJECTED:
+            return False
+        has_id = snapshot.tables.payments.c.id_end == id_suffix(item.payment)
+        legs = read_credit_legs(snapshot, self.bank, has_id)
+        return any((leg.id, leg.payer) == (item.payment, item.payer) for leg in legs)
 
     def _rebuild_offer(
         self,

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
-from msgspec import structs
 from sqlalchemy import Connection
 
 from tallystick.common import tracing
@@ -26,6 +25,7 @@ from tallystick.network.iso20022.postal_addresses import find_address_fault
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
 from tallystick.services.books.compliance.screening.requests import ScreeningRequest, add_requests
@@ -42,7 +42,7 @@ from tallystick.services.iso.delivery.account_check import (
     find_foreign_instructions,
 )
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
-from tallystick.services.iso.delivery.first_copy import extract_copy_fields
+from tallystick.services.iso.delivery.first_copy import describe_conflict, is_same_message
 from tallystick.services.iso.delivery.history_check import (
     reject_repeated_transactions,
     reject_unsettled_notices,
@@ -97,7 +97,6 @@ TOO_LARGE: Final = f"the envelope exceeds the limit of {bounds.ENVELOPE_BYTES_MA
 BACKLOG_FULL: Final = (
     "too many messages from the sending bank are still waiting for their payments; retry later"
 )
-CONFLICTING_MESSAGE: Final = "a different message was already accepted for this payment"
 _PROTOCOL_NOTICES: Final = RESEND_REQUEST, OFFER_POLL, ACCEPTANCE
 
 ValidatedMessage = tuple[AnnouncedPayment | Notice, Message]
@@ -233,7 +232,7 @@ class EnvelopeReceiver:
             answered, replies = await self._books.database.read(self._reply_to_offers, sender, ids)
             accepted = [item for item in accepted if item.id not in ids] + answered
             rejections |= replies
-        rejections |= await self._resend_messages(sender.bank, batch)
+        rejections |= await self._resend_messages(sender.bank, batch, accepted)
         newer_descriptor = (
             own_descriptor if envelope.sealing_key != own_descriptor.sealing_key else None
         )
@@ -241,8 +240,14 @@ class EnvelopeReceiver:
             EnvelopeResponse(1, tuple(accepted), tuple(rejections.values()), newer_descriptor)
         )
 
-    async def _resend_messages(self, bank: int, batch: Batch) -> dict[bytes, RejectedMessage]:
+    async def _resend_messages(
+        self, bank: int, batch: Batch, accepted: Sequence[AcceptedMessage]
+    ) -> dict[bytes, RejectedMessage]:
         """Send the lost messages that a bank asks for, and return the replies to its requests."""
+        recalls = {item.notice: item.about for item in batch.notices if item.name[:8] == "camt.056"}
+        for item in accepted:
+            if payment := recalls.get(item.id):
+                await self._sender.resend_responses(bank, payment, item.acknowledgement.taken_ms)
         requests = [notice for notice in batch.notices if notice.name == RESEND_REQUEST]
         if not requests:
             return {}
@@ -300,7 +305,7 @@ class EnvelopeReceiver:
             )
         rejections |= find_account_mismatches(snapshot, sender, bank, payments, self._directory)
         rejections |= reject_repeated_transactions(connection, self._vault, sender, payments)
-        rejections |= reject_unsettled_notices(connection, sender, notices)
+        rejections |= reject_unsettled_notices(snapshot, sender, bank, notices)
         payments = [payment for payment in payments if payment[0].payment not in rejections]
         accepted_ms = self._own.verify_acceptances(sender, batch)
         offers, refusals = self._offers.check(snapshot, sender, payments, deadlines_ms, accepted_ms)
@@ -354,8 +359,8 @@ class EnvelopeReceiver:
             message_id = item.key.id
             row = earlier_rows.get(item.key, new_row)
             message = earlier_messages.get(item.key, item.message)
-            if message is None or not _is_same_message(message, item.message):
-                text = _describe_conflict(row, message, item.message)
+            if message is None or not is_same_message(message, item.message):
+                text = describe_conflict(row, message, item.message)
                 rejections[message_id] = build_rejection(message_id, "AM05", text)
                 continue
             accepted.append(_acknowledge(sender, own_descriptor, signing_key, row, message))
@@ -433,7 +438,7 @@ def _acknowledge(
         acknowledgement = sign_acknowledgement(
             sender, own_descriptor, row.key.id, row.root, time_ms, signing_key
         )
-    return AcceptedMessage(row.key.id, row.root, _get_salt(message), acknowledgement)  # type: ignore[arg-type]
+    return AcceptedMessage(PaymentId(row.key.id), row.root, _get_salt(message), acknowledgement)
 
 
 def _log_results(bank: int, batch: Batch, rejections: dict[bytes, RejectedMessage]) -> None:
@@ -468,24 +473,6 @@ def _build_new_message(
     )
     key = Key(Side.RECEIVED, sender.bank, message_id)
     return NewMessage(key, root, parsed.content, message, acknowledgement, until_ms, State.PENDING)
-
-
-def _is_same_message(first: AnnouncedPayment | Notice, second: AnnouncedPayment | Notice) -> bool:
-    """Return whether two messages are equal, ignoring a payment's salt, deadline and header."""
-    if isinstance(first, AnnouncedPayment) and isinstance(second, AnnouncedPayment):
-        second = structs.replace(second, salt=first.salt, until_ms=first.until_ms, head=first.head)
-    return first == second
-
-
-def _describe_conflict(
-    row: Row, first: AnnouncedPayment | Notice | None, second: AnnouncedPayment | Notice
-) -> str:
-    """Explain a conflict, with what the sender needs to rebuild an unpaid first copy."""
-    if isinstance(first, AnnouncedPayment) and row.state is State.PENDING:
-        fields = extract_copy_fields(first.document)
-        if _is_same_message(first, structs.replace(second, document=fields.apply(second.document))):
-            return f"{CONFLICTING_MESSAGE}; {fields.describe()}"
-    return CONFLICTING_MESSAGE
 
 
 def _get_message_id(message: AnnouncedPayment | Notice) -> bytes:

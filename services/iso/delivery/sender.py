@@ -31,11 +31,15 @@ from tallystick.network.iso20022.postal_addresses import drop_unstructured_addre
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.ids import PaymentId
+from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
-from tallystick.services.iso.delivery.first_copy import extract_copy_fields, parse_copy_fields
+from tallystick.services.iso.delivery.first_copy import (
+    ALREADY_PAID,
+    extract_copy_fields,
+    parse_copy_fields,
+)
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.delivery.peer_client import GatewayClient, GatewayUnavailable
 from tallystick.services.iso.interbank import bounds
@@ -60,6 +64,7 @@ from tallystick.services.iso.messages.instant_terms import is_instant
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
 from tallystick.services.iso.store.original_payments import read_original_subjects
+from tallystick.services.iso.store.response_store import read_recall_responses
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 BATCH_BYTES_MIN: Final = 32 * 1024
@@ -95,6 +100,7 @@ class OutboundPayment:
     """Whether the settlement date may depend on the day on which the message was built."""
     may_omit_addresses: bool = False
     """Whether the message is sent again without unstructured addresses if the bank refuses it."""
+    is_on_ledger: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,8 +209,7 @@ class InterbankSender:
         A request is never acknowledged. The reply is final if the message cannot be expected.
         """
         requests = [
-            Notice(message_id, message_id, RESEND_REQUEST, b"-", None)  # type: ignore[arg-type]
-            for message_id in payments
+            Notice(id_, id_, RESEND_REQUEST, b"-", None) for id_ in map(PaymentId, payments)
         ]
         replies = await self._send_in_batches(bank, requests, {})
         return [_to_resend_status(replies[message_id]) for message_id in payments]
@@ -234,6 +239,13 @@ class InterbankSender:
         # The original acknowledgements stay, because only they prove an acceptance in time.
         results = await self._send_in_batches(bank, announced, contents, acceptances)
         return [_to_resend_status(results.get(message_id, _NOT_STORED)) for message_id in payments]
+
+    async def resend_responses(self, bank: int, payment: bytes, recalled_ms: int) -> None:
+        """Send the responses to a recall again. A bank that repeats it may have lost them."""
+        rows = await self._database.read(read_recall_responses, Key(Side.SENT, bank, payment))
+        rows = [row for row in rows if row.acknowledgement.taken_ms >= recalled_ms]
+        notices = await asyncio.to_thread(interbank_store.decrypt_messages, self._vault, rows)
+        await self._send_in_batches(bank, list(filter(None, notices)), {})
 
     async def close(self) -> None:
         """Close the connections."""
@@ -373,9 +385,9 @@ def _to_announced_payment(payment: OutboundPayment) -> AnnouncedPayment:
         header = message.header and replace(message.header, message_id=message_id)
         message = replace(message, canonical=fields.apply(message.canonical), header=header)
     return AnnouncedPayment(
-        payment.payment,  # type: ignore[arg-type]
-        payment.payer,  # type: ignore[arg-type]
-        payment.payee,  # type: ignore[arg-type]
+        PaymentId(payment.payment),
+        AccountId(payment.payer),
+        AccountId(payment.payee),
         payment.asset,
         payment.amount_minor,
         payment.until_ms,
@@ -390,8 +402,9 @@ def _rebuild_first_copy(
     payment: OutboundPayment, result: Row | DeliveryFailure
 ) -> AnnouncedPayment | None:
     """Return the copy of a message that the other bank says it has accepted (`first_copy`)."""
-    fields = parse_copy_fields(result.message) if isinstance(result, DeliveryFailure) else None
-    if fields is None:
+    text = result.message if isinstance(result, DeliveryFailure) else ""
+    fields = parse_copy_fields(text)
+    if fields is None or (text.startswith(ALREADY_PAID) and not payment.is_on_ledger):
         return None
     announced = _to_announced_payment(payment)
     own_date = extract_copy_fields(announced.document).date

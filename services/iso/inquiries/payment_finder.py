@@ -30,12 +30,19 @@ from tallystick.services.iso.messages.message_ids import (
     derive_message_key,
     is_payment_message,
 )
-from tallystick.services.iso.messages.payment_status import PENDING, RECALLED, REJECTED, Verdict
+from tallystick.services.iso.messages.payment_status import (
+    DUPLICATE_UETR,
+    PENDING,
+    RECALLED,
+    REJECTED,
+    Verdict,
+)
 from tallystick.services.iso.messages.transaction_ids import (
     derive_transaction_uetr,
     get_ledger_uetr,
 )
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.fingerprints import match_settled_payment
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.transaction_claims import (
@@ -229,7 +236,12 @@ class PaymentFinder:
     async def _load_stored_status(self, row: message_store.MessageRow) -> Verdict:
         """Return the ledger's status of a stored payment, with its original explanation."""
         if row.state is State.ENDED and (statuses := await self.stored_statuses.check([row])):
-            return statuses[0].verdict
+            ((_, message), verdict, _) = statuses[0]
+            if verdict.reason == DUPLICATE_UETR:  # it may have taken the key of a lost message
+                used = await self.duplicate_check.find_earlier_transactions([row.key])
+                if match_settled_payment(self.vault, message, used.get(row.key)) is False:
+                    return used[row.key].verdict
+            return verdict
         return await self.current_status(row)
 
     async def _has_unassigned_message(self, first_id: bytes) -> bool:

@@ -7,35 +7,31 @@ gateway finds it by that prefix, and ends the recall if the response declines it
 import asyncio
 from typing import Final
 
-from sqlalchemy import Connection, select
-
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import (
+    Agent,
     Reason,
     RecalledPayment,
     RecallResolution,
     ResolvedPayment,
 )
-from tallystick.network.wire.digest import Tag
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.sender import OutboundNotice
 from tallystick.services.iso.messages.transaction_ids import list_uetrs
 from tallystick.services.iso.payment.payment_lookup import describe_gap, find_settled_by_uetr
+from tallystick.services.iso.payment.routing import find_listed_bank
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.interbank_store import Key, Side
+from tallystick.services.iso.store.response_store import derive_response_id, read_recall_responses
 from tallystick.services.personal_data.vault import Vault
 
 DECLINED: Final = "RJCR"
-RESPONSES_MAX: Final = 100
-"""Maximum number of responses read for one payment. A recall normally gets one or two."""
-
-_PREFIX: Final = Tag(b"tallystick/iso/recall-response")
-_PREFIX_BYTES: Final = 16
 
 
 def build_response_notices(
     snapshot: ReadSnapshot,
+    vault: Vault,
     own_bank: int,
     key: bytes,
     message: Message,
@@ -56,12 +52,18 @@ def build_response_notices(
             name = f"UETR {ids.uetr}" if ids.uetr else f"TxId {ids.transaction} and no UETR"
             not_found = f"No payment with the {name} was received from another bank."
             return describe_gap(snapshot, own_bank) or not_found
+        if len(received) > 1 and isinstance(resolution.assignee, Agent):
+            assignee = find_listed_bank(snapshot, vault, own_bank, resolution.assignee)
+            received = [credit for credit in received if credit[1] == assignee] or received
         # Any bank can predict a derived UETR, so the first payment need not be the original.
         if uetr != ids.uetr and len({bank for _, bank, _ in received}) > 1:
-            return f"Several banks have paid with the TxId {ids.transaction}. Reply directly."
+            return (
+                f"Several banks have paid with the TxId {ids.transaction}. Name the payer's bank "
+                "in Assgne, and add it to the payee directory."
+            )
         _, bank, id_ = min(received)  # later ones may be copies
         banks.add(bank)
-        notices[id_] = OutboundNotice(_notice_id_prefix(id_) + key[_PREFIX_BYTES:], id_, message)
+        notices[id_] = OutboundNotice(derive_response_id(id_, key), id_, message)
     if len(banks) > 1:
         return "The payments came from different banks. Send one camt.029 per bank."
     return banks.pop(), list(notices.values())
@@ -92,7 +94,7 @@ async def find_recall_refusal(
         payment: The payment's id on the ledger.
         recalled_ms: When the recall was received. Earlier responses answered another recall.
     """
-    rows = await database.read(_read_responses, bank, payment)
+    rows = await database.read(read_recall_responses, Key(Side.RECEIVED, bank, payment))
     newer_rows = [row for row in rows if row.acknowledgement.taken_ms >= recalled_ms]
     for notice in await asyncio.to_thread(interbank_store.decrypt_messages, vault, newer_rows):
         content = None if notice is None else read([notice.document])[0].content
@@ -113,19 +115,3 @@ def _is_response_to_recall(response: ResolvedPayment, recalled: RecalledPayment)
     case_ids = {case.case_id for case in (response.case, recalled.case) if case is not None}
     shared_uetrs = {*list_uetrs(response.original)} & {*list_uetrs(recalled.original)}
     return bool(shared_uetrs) and len(case_ids) < 2
-
-
-def _read_responses(connection: Connection, bank: int, payment: bytes) -> list[interbank_store.Row]:
-    first_key = interbank_store.Key(
-        interbank_store.Side.RECEIVED, bank, _notice_id_prefix(payment)
-    ).raw
-    query = select(PASSED).where(
-        PASSED.c.key.between(first_key, first_key + b"\xff" * _PREFIX_BYTES)
-    )
-    return [
-        interbank_store.decode_row(row) for row in connection.execute(query.limit(RESPONSES_MAX))
-    ]
-
-
-def _notice_id_prefix(payment: bytes) -> bytes:
-    return _PREFIX.hash(payment)[:_PREFIX_BYTES]

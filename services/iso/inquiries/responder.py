@@ -183,7 +183,7 @@ class InquiryHandler:
         reporter = self.reporter
         error = None
         outbound = await reporter.books.run_query(
-            build_response_notices, reporter.bank, row.key, message, resolution
+            build_response_notices, self.vault, reporter.bank, row.key, message, resolution
         )
         if self.notice_sender is None:
             error = "This gateway does not forward messages to other banks (hand_over is false)."

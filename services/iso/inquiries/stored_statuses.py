@@ -31,6 +31,7 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
 )
 from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
+from tallystick.services.iso.payment.fingerprints import match_settled_payment
 from tallystick.services.iso.payment.payment_attempts import REUSED_UETR
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
@@ -115,6 +116,15 @@ class StoredStatuses:
             if row.key not in list_message_keys(message)
             or (row.number in stored and stored[row.number].reason == DUPLICATE_UETR)
         }
+        for row, message in payments:  # after a restore, another message may have taken its key
+            if row.number in verdicts and stored.get(row.number, REUSED_UETR).status != REJECTED:
+                ids = list_message_keys(message)
+                for use in (await self.ledger.before.find_earlier_transactions(ids)).values():
+                    if match_settled_payment(self.vault, message, use):
+                        verdicts[row.number] = use.verdict
+                        break
+                else:
+                    verdicts[row.number] = LEDGER_UNAVAILABLE
         payments = [payment for payment in payments if payment[0].number not in verdicts]
         used = await self._find_transactions(payments, stored)
         differing, unsigned = [], []

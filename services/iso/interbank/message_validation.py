@@ -18,6 +18,7 @@ from tallystick.network.iso20022.values import (
     Return,
 )
 from tallystick.network.iso20022.xml_element import Amount
+from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.money import asset_decimals, format_amount
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice, RejectedMessage
@@ -30,7 +31,7 @@ PAYMENT_TYPES: Final = (CustomerTransfer, BankTransfer, Return)
 
 def build_rejection(id_: bytes, code: str, text: str) -> RejectedMessage:
     """Build the rejection of one message, truncating the text to the protocol's limit."""
-    return RejectedMessage(id_, code, text[: bounds.SENTENCE_LENGTH_MAX])  # type: ignore[arg-type]
+    return RejectedMessage(PaymentId(id_), code, text[: bounds.SENTENCE_LENGTH_MAX])
 
 
 def validate_announced_payment(

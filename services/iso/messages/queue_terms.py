@@ -38,6 +38,9 @@ that is at most eight days away.
 """
 OPENING_MS_MAX: Final = WAIT_MS_MAX - 24 * 3_600_000
 """How long before its business day opens a payment can be queued."""
+CLOSING_MS: Final = 60_000
+"""How long after the close a payment stays valid at least, for the day's last netting cycle."""
+DAY_MS_MIN: Final = 23 * 3_600_000
 
 NOT_DUE: Final = Verdict(
     PENDING, None, "The payment is not due yet. It will be submitted when it is."
@@ -130,6 +133,7 @@ def compute_queue_terms(
     next_day = None
     if business_day and is_firm and not is_instant:
         next_day = calendar.day_at(business_day.close_ms)
+        settle_by_ms = min(settle_by_ms, _compute_expiry_ms(business_day, next_day, now_ms))
     return QueueTerms(
         min(settle_by_ms, now_ms + WAIT_MS_MAX),
         earliest_ms if earliest_ms > now_ms - CLOCK_SKEW_MAX.seconds * 1_000 else 0,
@@ -137,6 +141,14 @@ def compute_queue_terms(
         isinstance(content, CustomerTransfer | Initiation),
         None if next_day is None else next_day.open_ms,
     )
+
+
+def _compute_expiry_ms(day: BusinessDay, next_day: BusinessDay | None, now_ms: int) -> int:
+    """Return when a payment must expire, in case its business day still becomes a holiday."""
+    if day.open_ms <= now_ms:
+        return now_ms + WAIT_MS_MAX
+    next_opening_ms = next_day.open_ms if next_day else day.open_ms + DAY_MS_MIN
+    return max(next_opening_ms - 1, day.close_ms + CLOSING_MS)
 
 
 def till_time_ms(

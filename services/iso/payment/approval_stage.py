@@ -15,9 +15,11 @@ from tallystick.services.books.database.store.approvals import (
 from tallystick.services.iso.messages.instant_terms import NEEDS_APPROVAL
 from tallystick.services.iso.messages.payment_status import Verdict, ledger_rejection_status
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals, commit_to_message
+from tallystick.services.iso.payment.fingerprints import compute_fingerprints
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.core.signed_transaction import Signed, encode_signed
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import run_batch_signing
@@ -30,6 +32,8 @@ class ApprovalStage:
 
     approvals: PaymentApprovals
     signing: PaymentSigner
+    vault: Vault
+    bank: int
 
     async def apply(
         self,
@@ -115,8 +119,13 @@ class ApprovalStage:
         }
 
     def _sign_payment(self, payment: RoutedPayment) -> Signed:
+        fingerprint = compute_fingerprints(self.vault, payment.message)[0]
+        root, route, terms = payment.root, payment.route, payment.terms
+        # Another bank would take a `Transfer`'s fingerprint for the commitment to a lost message.
+        if root == ZERO and route.bank == self.bank and not (terms.queue or terms.may_hold):
+            root = fingerprint
         return self.signing.sign(
-            payment.row.key, payment.route.payee, payment.amount, payment.root, payment.terms
+            payment.row.key, route.payee, payment.amount, root, terms, fingerprint
         )
 
     def _matches_approval(self, payment: RoutedPayment, approval: StoredApproval) -> bool:

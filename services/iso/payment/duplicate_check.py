@@ -17,6 +17,7 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.proofs.outcome_checks import moved_amount
 from tallystick.network.proofs.payment_details import extract_payment
+from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import next_attempt_id, parse_uetr_id
 from tallystick.network.wire.errors import Refused
@@ -95,6 +96,12 @@ class EarlierTransaction:
     """For an unknown result, what the bank's other accounts have paid, rejected or begun with this
     UETR. A customer can use any UETR, so none of them determines a payment's status.
     """
+    commitment: bytes = b""
+    """The commitment to the message that the payee's bank has acknowledged, if any."""
+    fingerprint: bytes = b""
+    """The field in which the gateway records the message's fingerprint (`fingerprints`)."""
+    valid_until_ms: int = 0
+    """The transaction's deadline, if its receipt is available."""
 
     @property
     def is_unknown(self) -> bool:
@@ -182,6 +189,8 @@ class DuplicateCheck:
                 requested_ids, ids_by_attempt = ids_by_attempt, {}
                 for attempt_id, use in uses.items():
                     id_ = requested_ids[attempt_id]
+                    if await self._other_accounts.is_customer_payment(payer, use.valid_until_ms):
+                        continue
                     if REJECTED in (use.verdict.status, use.remembered_status):
                         if next_id := next_attempt_id(attempt_id):
                             ids_by_attempt[next_id] = id_
@@ -329,6 +338,8 @@ class DuplicateCheck:
             usage.amount_minor,
             note,
             has_left_queue=has_left_queue,
+            commitment=usage.request or b"",
+            fingerprint=usage.request or b"",
         )
 
 
@@ -382,6 +393,9 @@ def to_earlier_transaction(outcome: ReceiptOutcome, now_ms: int) -> EarlierTrans
         interim,
         has_left_queue,
         earliest_ms,
+        commitment=get_payment_reference(transaction),
+        fingerprint=transaction.payload_root,
+        valid_until_ms=transaction.valid_until_ms,
     )
 
 

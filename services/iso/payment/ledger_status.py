@@ -3,14 +3,19 @@
 That transaction may be the payment itself, a marker, or a different payment with the same UETR.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
 
 from tallystick.common.errors import OperationalError, fail_invariant
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.payment_events import own_legs
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.db.connections import Database
+from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.messages.message_ids import get_uetr, list_message_keys
 from tallystick.services.iso.messages.payment_status import (
     DUPLICATE_UETR,
@@ -24,30 +29,54 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
+from tallystick.services.iso.payment.fingerprints import match_settled_payment
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
     Route,
     Routing,
     StatusesByMessage,
 )
-from tallystick.services.iso.store import message_store
+from tallystick.services.iso.payment.payment_signer import SigningTerms
+from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.store import interbank_store, message_store
+from tallystick.services.iso.store.interbank_store import Key, Side
+from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 from tallystick.wallet.errors import WalletError
 
 ResolvedPayment = tuple[message_store.MessageRow, Message, Route | Verdict, Amount | Verdict]
 
+_OTHER_PAYMENT: Final = gateway_rejection_status(
+    DUPLICATE_UETR,
+    "This UETR was already used for a different payment, which is not affected.",
+)
+_MESSAGE_UNCONFIRMED: Final = Verdict(
+    PENDING,
+    None,
+    "Do not pay again: this UETR and amount have settled. The payee's bank has not confirmed that "
+    "it was for this message.",
+)
+
 
 class LedgerStatus:
     """Looks up stored payments on the ledger, and compares them with what it finds."""
 
     def __init__(
-        self, wallet: Wallet, duplicate_check: DuplicateCheck, database: Database, routing: Routing
+        self,
+        wallet: Wallet,
+        duplicate_check: DuplicateCheck,
+        database: Database,
+        routing: Routing,
+        vault: Vault,
+        bank: int,
+        deliver: Callable[[int, Sequence[RoutedPayment]], Awaitable[Sequence[object]]] | None,
     ) -> None:
         self._wallet = wallet
         self._duplicate_check = duplicate_check
         self._database = database
         self._routing = routing
+        self._vault, self._bank, self._deliver = vault, bank, deliver
 
     async def find_earlier_transactions(
         self, payments: Sequence[PaymentWithRow], other_ids: Iterable[bytes] = ()
@@ -104,12 +133,58 @@ class LedgerStatus:
                 verdicts[row.number] = _status_for_used_id(
                     earlier, *_decode_amount_and_payee(row.signed)
                 )
+                if decode(row.signed).payload_root != earlier.fingerprint:
+                    unsigned.append((row, message))
             else:
                 unsigned.append((row, message))
-        for row, _, route, amount in await self.resolve_payments(unsigned):
-            payee = route.payee if isinstance(route, Route) else None
-            verdicts[row.number] = _status_for_used_id(used[row.key], amount, payee)
-        return verdicts
+        terms = SigningTerms(self._wallet.now_ms(), bounds.CLOCK_MS, may_hold=False)
+        unproven = []
+        for row, message, route, amount in await self.resolve_payments(unsigned):
+            earlier, payee = used[row.key], route.payee if isinstance(route, Route) else None
+            verdict = verdicts.setdefault(row.number, _status_for_used_id(earlier, amount, payee))
+            is_same = match_settled_payment(self._vault, message, earlier)
+            if is_same:
+                verdicts[row.number] = earlier.verdict
+            elif verdict.status != SETTLED or (
+                isinstance(route, Route) and route.is_ordered_return
+            ):
+                continue  # the gateway rebuilds such a return with the current date
+            elif is_same is not None:
+                verdicts[row.number] = _OTHER_PAYMENT
+            elif (
+                any(root := earlier.commitment)
+                and isinstance(route, Route)
+                and isinstance(amount, Amount)
+            ):
+                unproven.append(RoutedPayment(row, message, amount, route, terms, root))
+        return verdicts | dict.fromkeys(
+            await self._find_unconfirmed(unproven), _MESSAGE_UNCONFIRMED
+        )
+
+    async def _find_unconfirmed(self, payments: list[RoutedPayment]) -> set[int]:
+        """Return the numbers of the messages that neither bank's store links to their payments."""
+        keys = [Key(Side.SENT, item.route.bank, item.row.key) for item in payments]
+        rows = await self._database.read(interbank_store.fetch_rows, keys) if keys else {}
+        roots = {row.root for row in rows.values()}
+        lost = [payment for payment in payments if payment.root not in roots]
+        verified = await self.verify_commitments(lost)
+        return {item.row.number for item in lost} - {item.row.number for item in verified}
+
+    async def verify_commitments(self, payments: list[RoutedPayment]) -> list[RoutedPayment]:
+        """Return the payments, except those whose message the payee's bank does not confirm."""
+        if self._deliver is None:
+            return payments
+        verified, by_bank = [], defaultdict(list)
+        for payment in payments:
+            if payment.root == ZERO or payment.route.bank == self._bank:
+                verified.append(payment)
+            else:
+                by_bank[payment.route.bank].append(payment)
+        for bank, sent in by_bank.items():
+            for payment, result in zip(sent, await self._deliver(bank, sent), strict=True):
+                if isinstance(result, interbank_store.Row) and result.root == payment.root:
+                    verified.append(replace(payment, evidence=result))
+        return verified
 
     async def resolve_payments(self, payments: Sequence[PaymentWithRow]) -> list[ResolvedPayment]:
         """Return each payment with its destination account and its amount in the ledger's minor
@@ -170,10 +245,7 @@ def _status_for_used_id(
         return earlier.verdict
     requested = None if isinstance(amount, Verdict) else (amount.currency, amount.minor)
     if requested != (earlier.asset, earlier.amount_minor):
-        return gateway_rejection_status(
-            DUPLICATE_UETR,
-            "This UETR was already used for a different payment, which is not affected.",
-        )
+        return _OTHER_PAYMENT
     if payee == earlier.payee or earlier.verdict.status != SETTLED:
         return earlier.verdict
     account = (earlier.payee or b"").hex()

@@ -4,8 +4,7 @@ A resent message is evidence only if it is the one that was paid. Its amount and
 and the payee's bank must acknowledge it with the commitment that the payment carries.
 """
 
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from sqlalchemy import Connection
@@ -24,7 +23,6 @@ from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Route
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.screening.screener import MessageScreening
-from tallystick.services.iso.store import interbank_store
 from tallystick.wallet.client import Wallet
 
 
@@ -36,7 +34,6 @@ class LostRecords:
     statuses: LedgerStatus
     customers: CustomerCheck
     screening: MessageScreening
-    deliver: Callable[[int, Sequence[RoutedPayment]], Awaitable[Sequence[object]]] | None
 
     async def recover(
         self, payments: Sequence[PaymentWithRow], used: Mapping[bytes, EarlierTransaction]
@@ -61,7 +58,7 @@ class LostRecords:
                 terms = SigningTerms(until_ms, 0, may_hold=True)
                 root = ZERO if row.signed else transaction.request
                 matching.append(RoutedPayment(row, message, amount, route, terms, root))
-        if verified := await self._verify_commitments(matching):
+        if verified := await self.statuses.verify_commitments(matching):
             outgoing = [item.describe(self.wallet.terms.exponents) for item in verified]
             _, unsaved = await self.customers.find_rejections(self.wallet.account, outgoing)
             verified = [replace(item, customer=unsaved.get(item.row.key)) for item in verified]
@@ -87,19 +84,3 @@ class LostRecords:
         payer, rows = self.wallet.account, customer_payments.load_customer_payments(connection, ids)
         unnamed_ids = self.screening.find_unnamed_ids(connection, payer, ids)
         return unnamed_ids | {id_ for id_ in ids if (id_, payer) not in rows}
-
-    async def _verify_commitments(self, payments: list[RoutedPayment]) -> list[RoutedPayment]:
-        """Return the payments, except those whose message the payee's bank does not confirm."""
-        if self.deliver is None:
-            return payments
-        verified, by_bank = [], defaultdict(list)
-        for payment in payments:
-            if payment.root == ZERO or payment.route.bank == self.customers.bank:
-                verified.append(payment)
-            else:
-                by_bank[payment.route.bank].append(payment)
-        for bank, sent in by_bank.items():
-            for payment, result in zip(sent, await self.deliver(bank, sent), strict=True):
-                if isinstance(result, interbank_store.Row) and result.root == payment.root:
-                    verified.append(replace(payment, evidence=result))
-        return verified

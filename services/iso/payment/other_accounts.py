@@ -6,10 +6,12 @@ reach that far name the accounts. Until they do, every account that has held fun
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from sqlalchemy import or_, select
 
+from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.database.gap_tables import GAP_IDS, Gap
@@ -19,9 +21,10 @@ from tallystick.services.iso.identity import LOOKUP_S, is_invalid_token
 from tallystick.services.iso.payment.payment_lookup import describe_gap
 from tallystick.services.personal_data.person_keys import batched
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.errors import Denied
+from tallystick.wallet.errors import Denied, WalletError
 from tallystick.wallet.reads.bank_accounts import fetch_funded_accounts
 
+_BANK_TIER: Final = 3
 _UETR_IDS: Final = (bytes(32), bytes(8) + b"\xff"), (b"pacs.004", b"pacs.00:")
 """The ranges of ids that are derived from UETRs."""
 
@@ -41,6 +44,7 @@ class OtherAccounts:
         self._wallet = wallet
         self._books = books
         self._bank = bank
+        self._started_ms = unix_ms()
         self._survey: _Survey | None = None
         self._gap_payers: dict[tuple[Gap, ...], set[AccountId]] = {}
 
@@ -54,6 +58,15 @@ class OtherAccounts:
         if survey.accounts == set():
             return set()
         return await self._books.run_query(self._select_payers, survey, ids)
+
+    async def is_customer_payment(self, payer: AccountId, valid_until_ms: int) -> bool:
+        """Return whether a customer's account provably signed a transaction after this gateway had
+        started, so that no former gateway can have sent it.
+        """
+        if valid_until_ms > self._started_ms + self._wallet.terms.max_validity_ms:
+            with suppress(WalletError):
+                return (await self._wallet.reader.balance(payer)).tier < _BANK_TIER
+        return False
 
     async def _survey_accounts(self) -> _Survey:
         wallet = self._wallet

@@ -34,6 +34,7 @@ from tallystick.services.iso.messages.payment_status import (
     gateway_rejection_status,
 )
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
+from tallystick.services.iso.payment.fingerprints import match_settled_payment
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.store import message_store
@@ -117,7 +118,7 @@ class PaymentAttempts:
                     result.moved.append((moved, message))
             elif await self._assign_conflict_key(row, message, attempt.holder):
                 conflicts[row.number] = attempt
-        result.rejections |= await self._reject_conflicts(conflicts)
+        result.rejections |= await self._resolve_conflicts(conflicts, payments)
         return result
 
     async def _find_attempts(self, payments: Sequence[PaymentWithRow]) -> dict[int, Attempt]:
@@ -202,11 +203,14 @@ class PaymentAttempts:
             await self._database.write_durably(message_store.delete_open_message, row)
         return is_copy
 
-    async def _reject_conflicts(self, conflicts: Mapping[int, Attempt]) -> StatusesByMessage:
+    async def _resolve_conflicts(
+        self, conflicts: Mapping[int, Attempt], payments: Sequence[PaymentWithRow]
+    ) -> StatusesByMessage:
         """Return AM05 for each message whose attempt has a final outcome on the ledger.
 
         Until then, a restored database could mistake the message for the attempt's first one, and
-        the attempt could still miss its value date.
+        the attempt could still miss its value date. The message that was paid gets ACSC, even if
+        another has taken its key since a restore.
         """
         ended_attempts = {
             number: attempt
@@ -217,9 +221,12 @@ class PaymentAttempts:
             {attempt.id: REUSED_UETR for attempt in ended_attempts.values()}
         )
         rejections: dict[int, Verdict] = {}
+        messages = {row.number: message for row, message in payments}
         for number, attempt in ended_attempts.items():
             outcome = transactions[attempt.id].verdict
-            if outcome.is_final and outcome.has_missed_date == attempt.has_missed_date:
+            if match_settled_payment(self._vault, messages[number], transactions[attempt.id]):
+                rejections[number] = outcome
+            elif outcome.is_final and outcome.has_missed_date == attempt.has_missed_date:
                 rejections[number] = _DATE_NOT_LATER if attempt.has_missed_date else REUSED_UETR
         return rejections
 

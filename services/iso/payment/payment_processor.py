@@ -127,7 +127,11 @@ class PaymentProcessor:
         self._wallet = ledger.wallet
         self.transaction_claims = ledger.transactions
         self._database = database
-        self.statuses = LedgerStatus(ledger.wallet, ledger.before, database, routing)
+        deliver = None if sender is None else partial(self._deliver_messages, sender)
+        vault = ledger.transactions.vault
+        self.statuses = LedgerStatus(
+            ledger.wallet, ledger.before, database, routing, vault, bank, deliver
+        )
         self._submitter = PaymentSubmitter(
             ledger.wallet,
             ledger.before,
@@ -138,7 +142,7 @@ class PaymentProcessor:
             ledger.restrictions,
             give_up_ms,
         )
-        self._approval_stage = ApprovalStage(ledger.approvals, ledger.signing)
+        self._approval_stage = ApprovalStage(ledger.approvals, ledger.signing, vault, bank)
         self._value_dates = ValueDates(ledger.rules, ledger.refusals, zone)
         self._sender = sender
         self._own_bank = bank
@@ -148,8 +152,7 @@ class PaymentProcessor:
         screening.is_instant = ledger.instant.has_deadline
         self._withhold = partial(screening.withhold_rejections, ledger.wallet.account)
         self.screen_rejected = partial(screening.screen_rejected, ledger.wallet.account)
-        deliver = None if sender is None else partial(self._deliver_messages, sender)
-        self._lost = LostRecords(ledger.wallet, self.statuses, ledger.customers, screening, deliver)
+        self._lost = LostRecords(ledger.wallet, self.statuses, ledger.customers, screening)
 
     async def pay(
         self, payments: Sequence[PaymentWithRow]

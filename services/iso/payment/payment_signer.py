@@ -17,7 +17,6 @@ from datetime import datetime, tzinfo
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.business_calendar import NO_CALENDAR
-from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Leg, Payment, Priority, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
@@ -157,10 +156,16 @@ class PaymentSigner:
         return terms
 
     def sign(
-        self, id_: bytes, payee: AccountId, amount: Amount, root: bytes, terms: SigningTerms
+        self,
+        id_: bytes,
+        payee: AccountId,
+        amount: Amount,
+        root: bytes,
+        terms: SigningTerms,
+        fingerprint: bytes,
     ) -> Signed:
         """Build and sign a ledger payment that includes a hash commitment to its ISO 20022
-        message.
+        message. A `Transfer` has no second field for the message's `fingerprint`.
         """
         wallet = self.wallet
         transfer_args = (payee, amount.currency, amount.minor)
@@ -179,6 +184,7 @@ class PaymentSigner:
                 valid_for_ms=terms.valid_for_ms,
                 settle_by_ms=queue.settle_by_ms,
                 request=root,
+                payload_root=fingerprint,
                 options=options,
                 priority=queue.priority,
                 earliest_ms=queue.earliest_ms,
@@ -194,5 +200,5 @@ class PaymentSigner:
         if not terms.may_hold:
             envelope = build_envelope(*envelope_args, root)
             return wallet.sign(Transfer(*envelope, *transfer_args, terms.deadline_ms))
-        envelope = build_envelope(*envelope_args, ZERO)
+        envelope = build_envelope(*envelope_args, fingerprint)
         return wallet.sign(Payment(*envelope, *transfer_args, int(Priority.NORMAL), request=root))

@@ -53,6 +53,7 @@ class RoutedPayment:
             () if self.message.order else split_subject_ids(self.row.people),
             has_derived_date=bool(self.message.order or self.route.original),
             may_omit_addresses=self.message.name == PAIN_001_2009,
+            is_on_ledger=self.root != ZERO,
         )
 
     @property

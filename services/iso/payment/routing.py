@@ -288,6 +288,17 @@ class DirectoryRouter:
         }
 
 
+def find_listed_bank(
+    snapshot: ReadSnapshot, vault: Vault, own_bank: int, agent: Agent
+) -> int | None:
+    """Return the bank at which the payee directory lists an agent's account, if any."""
+    marks = _bank_identifiers(agent)
+    entries = find_entries(snapshot.connection, vault, own_bank, marks)
+    accounts = [entry.payee.account for mark in marks for entry in entries.get(mark, ())]
+    parties = load_parties_by_account(snapshot, accounts[:1])
+    return next((party.participant for party in parties.values()), None)
+
+
 def _is_not_received(route: Route | Verdict) -> bool:
     return isinstance(route, Verdict) and route.reason == NOT_RECEIVED
 

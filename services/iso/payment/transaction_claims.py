@@ -74,6 +74,12 @@ ORIGINAL_LOST: Final = Verdict(
     "Do not pay again: this TxId was used without a UETR. Resend that message.",
     is_waiting=True,
 )
+_UETR_REQUIRED: Final = Verdict(
+    PENDING,
+    None,
+    'This bank has declared payment_id = "uetr", which is permanent. Resend the payment with its UETR.',
+    is_waiting=True,
+)
 _FORM_CHANGED: Final = Verdict(
     PENDING,
     None,
@@ -184,13 +190,19 @@ class TransactionClaims:
                 _derive_claim_id(message, row.key),
                 derive_transaction_uetr(message.content) or "",
             )
-            is_blocked = self.wallet.now_ms() < self.forms.blocked_until_ms[_get_form(message)]
+            is_blocked = (
+                not lacks_uetr(message) and self.wallet.now_ms() < self.forms.blocked_until_ms
+            )
+            since_ms = self.forms.uetr_since_ms
+            is_excluded = lacks_uetr(message) and since_ms is not None and row.came_ms >= since_ms
             if lacks_uetr(message) and not is_indexed:
                 claims[row.number] = _NOT_INDEXED
             elif id_ in self._confirmed or id_ in used:
                 claims[row.number] = self._confirmed.get(id_) or _decode_claim(used[id_])
             elif is_blocked and row.key not in used:
                 claims[row.number] = _FORM_CHANGED
+            elif is_excluded and row.key not in used and id_ not in contested:
+                claims[row.number] = _UETR_REQUIRED
             elif (
                 id_ not in contested
                 and get_uetr(message) != uetr
@@ -251,7 +263,7 @@ class TransactionClaims:
         Raises:
             OperationalError: It is unknown whether the payment is new.
         """
-        setting = self.forms.setting
+        setting = "uetr" if self.forms.current == "uetr" else self.forms.setting
         for message in messages if setting != "any" else ():
             if message.name[:8] not in ("pacs.008", "pacs.009") or _get_form(message) == setting:
                 continue
@@ -270,7 +282,7 @@ class TransactionClaims:
             text = (
                 f"Line {message.line}: PmtId/UETR is {'missing' if lacks_uetr(message) else 'set'}, "
                 f'but this gateway has payment_id = "{setting}". The file was not stored. Send each '
-                "payment with the ids that it was first sent with, or change the setting."
+                "payment with the ids that it was first sent with."
             )
             return FileRejection(message.reference or "", text, "PmtId/UETR", message)
         return None

@@ -1,8 +1,8 @@
 """Checks pending payments against their value dates and their `TillTm`.
 
 The ledger knows a queued payment's times, but not its value date. If that date becomes a holiday,
-the payment would expire as unfunded, or settle on another date. The gateway therefore revokes it,
-after recording the missed date, so that it is reported as TM01 and can be sent again.
+the payment would expire as unfunded. The gateway therefore revokes it, after recording the missed
+date, so that it is reported as TM01 and can be sent again.
 """
 
 import asyncio

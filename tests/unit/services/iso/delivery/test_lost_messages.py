@@ -1,9 +1,11 @@
 """The payee's gateway recovers the messages that a restore of its store has lost."""
 
 import pytest
+from sqlalchemy import select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.books.compliance.cases import credit_legs
+from tallystick.services.books.compliance.screening.tables import HITS
 from tallystick.services.iso.delivery import lost_messages
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import UETR
@@ -78,3 +80,20 @@ async def test_request_for_message_that_payer_lacks_is_refused_permanently(fake_
         await lose_messages(alder)
         (reply,) = await birch.sender.request_resend(ALDER, [derive_payment_id("pacs.008", UETR)])
         assert reply.code == "NOOR"
+
+
+async def test_message_is_requested_for_as_long_as_its_case_is_open(fake_ledger, tmp_path):
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        await announce_and_settle(fake_ledger, alder)
+        await lose_messages(birch)
+        await birch.index()
+        receiver, alder.receiver = alder.receiver, None
+        for _ in range(2):
+            await birch.lost_messages.recover()
+            fake_ledger.now_ms += lost_messages.GIVE_UP_MS + 1
+        assert not birch.lost_messages._missing
+        alder.receiver = receiver
+        for is_open in (True, False):  # the first pass gets the message
+            await birch.lost_messages.recover()
+            state = await birch.database.read(lambda db: db.scalars(select(HITS.c.state)).one())
+            assert (state == "open") is is_open

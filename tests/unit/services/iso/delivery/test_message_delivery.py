@@ -159,6 +159,9 @@ async def test_rebuilt_message_gets_the_root_of_its_first_copy_until_that_settle
         )
         assert await birch.index_and_deliver() == 1
         assert await resend(MsgId="M-2") == "AM05"
+        first = replace(first, is_on_ledger=True)  # it only confirms the message that was paid
+        assert await resend(MsgId="M" * 35) == root
+        assert await resend(Nm="Another") == "AM05"
 
 
 async def test_batched_payments_get_individual_results(fake_ledger, tmp_path, monkeypatch):

@@ -464,3 +464,20 @@ async def test_offer_and_its_return_keep_their_own_statuses(banks):
         handler = SimpleNamespace(finder=finder, incoming=banks[1].statuses, reporter=banks[1])
         (asked,) = parse_single_message(text).content.payments
         assert (await InquiryHandler._find_status(handler, asked)).status == status
+
+
+@pytest.mark.parametrize("is_paid", [True, False])
+async def test_restored_payer_can_confirm_only_a_paid_offer(banks, is_paid):
+    payment = await accept(banks)
+    if is_paid:
+        payment.pay()
+    payment.seal(1)
+    await payment.fetch()
+    message = parse_single_message(
+        payment.outbound.message.canonical.replace(b"<MsgId>", b"<MsgId>2")
+    )
+    copy = replace(
+        payment.outbound, message=message, until_ms=payment.deadline_ms + 60_000, is_on_ledger=True
+    )
+    assert (await payment.alder.sender.hand_over(BIRCH, [copy]) == [payment.root]) is is_paid
+    assert await payment.fetch() == []

@@ -22,6 +22,8 @@ from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.stored_messages import decrypt_messages, encrypt_messages
+from tallystick.services.personal_data.payee_directory import add_payees
+from tallystick.services.personal_data.payee_entry import Payee
 from tests.books.ledgers import ALDER, BIRCH, CEDAR
 from tests.unit.network.iso20022.samples import (
     UETR,
@@ -65,7 +67,12 @@ async def test_recall_response_return_and_report_find_the_payment(fake_ledger, t
 
         response = make_message("camt.029.001.09", UETR)  # the hub has added a UETR
         notices = await birch.books.run_query(
-            build_response_notices, BIRCH, derive_message_key(response), response, response.content
+            build_response_notices,
+            birch.vault,
+            BIRCH,
+            derive_message_key(response),
+            response,
+            response.content,
         )
         assert await birch.sender.tell(*notices) == [None]
         (recalled,) = recall.content.payments
@@ -115,11 +122,13 @@ async def test_bank_that_predicts_a_txid_gets_no_recall_response_or_return(fake_
             fake_ledger.seal(fake_ledger.make_transfer(payer, payee, 1250_75, "EUR", id_))
         await birch.index_and_deliver()
         response = make_message("camt.029.001.09")
-        error = await birch.books.run_query(
-            build_response_notices, BIRCH, derive_message_key(response), response, response.content
-        )
+        query = build_response_notices, birch.vault, BIRCH, bytes(32), response, response.content
+        error = await birch.books.run_query(*query)
         router = DirectoryRouter(birch.books, birch.vault, BIRCH, lambda: fake_ledger.now_ms)
         (status,) = await router.resolve_routes([make_message("pacs.004.001.09")])
+        entry = Payee("Alder", alder.account, bic=response.content.assignee.bic)
+        await birch.database.write_durably(add_payees, birch.vault, BIRCH, [entry], (), "test", 0)
+        assert (await birch.books.run_query(*query))[0] == ALDER
     assert (error.startswith("Several banks"), status.status) == (True, "PDNG")
 
 

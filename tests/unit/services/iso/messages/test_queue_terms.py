@@ -268,3 +268,22 @@ def test_denied_payment_is_reported_like_any_confidential_control():
     assert ledger_rejection_status(RejectReason.DENIED) == ledger_rejection_status(
         RejectReason.DECLINED
     )
+
+
+@pytest.mark.parametrize(
+    ("day", "hour", "next_opening_hour", "settle_by_ms"),
+    [
+        (28, 6, 20, time_ms(28, 20) - 1),
+        (28, 6, 18, time_ms(28, 18) + 60_000),  # it takes part in the last netting cycle
+        (29, 10, 20, time_ms(29, 19) - 1),  # the calendar has no later day yet
+        (28, 10, 20, time_ms(31, 10)),  # an open day cannot become a holiday
+    ],
+)
+def test_payment_cannot_outlast_a_day_that_may_become_a_holiday(
+    day, hour, next_opening_hour, settle_by_ms
+):
+    days = CALENDAR.days[0], replace(CALENDAR.days[1], open_ms=time_ms(28, next_opening_hour))
+    terms = compute_queue_terms(
+        build_message(day), local_time(28, hour), replace(CALENDAR, days=days), 72 * HOUR_MS
+    )
+    assert terms.settle_by_ms == settle_by_ms
