@@ -7,6 +7,7 @@ applies its own visibility rules. Only a compliance officer learns why screening
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from heapq import merge
 from typing import Any, Final, Literal, NamedTuple
 
 from sqlalchemy import Row, select
@@ -186,11 +187,11 @@ class _TimelineBuilder:
             (*self._iter_screenings(), *self._iter_decisions(), *self._iter_outcomes()),
             key=lambda pair: pair[0],
         )
+        preparations = _iter_handover(progress, latest), _iter_approval_steps(approvals)
         steps = (
             *_iter_arrival(first_progress),
             *map(_describe_failed_attempt, attempts),
-            *_iter_approval_steps(approvals),
-            *_iter_handover(progress, latest),
+            *merge(*preparations, key=lambda step: step.time_ms or 0),
             *(step for _, step in ledger_steps),
             *self._iter_stop(),
             *_iter_departure(progress),

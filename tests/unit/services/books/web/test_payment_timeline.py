@@ -18,7 +18,7 @@ from tallystick.services.books.compliance.screening.hits import (
 from tallystick.services.books.compliance.screening.tables import STOPPED
 from tallystick.services.books.database.cache.local_cache import QueryCache
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.history.timeline import load_timeline
+from tallystick.services.books.history.timeline import Step, load_timeline
 from tallystick.services.books.people.erasure import erase_subject
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
@@ -129,6 +129,17 @@ def test_other_transactions_have_their_own_views(day):
     assert {"Account opened", "Limit rows or roles changed"} <= kinds
     assert not kinds & {"Attestation", "Payment", "Issuance"}
     assert "Unknown view 'all'" in day.staff.open("/payments?view=all").text
+
+
+def test_timeline_orders_delivery_and_approval_by_time(day, monkeypatch):
+    steps = [Step("queued", 1, "Approval requested"), Step("approved", 2**42, "Approved")]
+    target = "tallystick.services.books.history.timeline._iter_approval_steps"
+    monkeypatch.setattr(target, lambda _: iter(steps))
+    assert read_timeline(day.staff.open(day.released.path))[1:4] == [
+        "Approval requested",
+        "Message delivered to Birch & Sons <Bank>",
+        "Approved",
+    ]
 
 
 def test_timeline_follows_a_payment_from_its_message_to_its_return(day):
