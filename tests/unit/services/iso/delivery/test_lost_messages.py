@@ -5,6 +5,7 @@ from sqlalchemy import select
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.books.compliance.cases import credit_legs
+from tallystick.services.books.compliance.screening import hits
 from tallystick.services.books.compliance.screening.tables import HITS
 from tallystick.services.iso.delivery import lost_messages
 from tests.books.ledgers import ALDER, BIRCH
@@ -87,6 +88,7 @@ async def test_message_is_requested_for_as_long_as_its_case_is_open(fake_ledger,
         await announce_and_settle(fake_ledger, alder)
         await lose_messages(birch)
         await birch.index()
+        await birch.database.write(hits.update_settings, BIRCH, holds_back_hits=True)
         receiver, alder.receiver = alder.receiver, None
         for _ in range(2):
             await birch.lost_messages.recover()
