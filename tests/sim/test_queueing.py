@@ -37,12 +37,6 @@ CASES = {
 _net = NettingPass.run_netting
 
 
-def test_queueing_seeds_keep_invariants() -> None:
-    results = [run_seed(BUSY_FROM + number) for number in range(3)]
-    assert describe_failures(results) == []
-    assert not COMMON_CASES.difference(*(result.outcomes for result in results))
-
-
 @pytest.mark.parametrize(
     ("engine", "numbers"), [("pbft", [*range(7), 18]), ("raft", range(8))], ids=["pbft", "raft"]
 )

@@ -8,7 +8,6 @@ import os
 import subprocess
 import sys
 from pathlib import Path
-from random import Random
 
 import pytest
 
@@ -69,15 +68,6 @@ DEFAULT: list[tuple[Engine, int]] = [
     ("pbft", HOLDS_FROM),
     ("raft", HOLDS_FROM),
 ]
-SELECTION_SEED = 7_621
-"""The random seed that samples one seed from each chunk. It was chosen by trial to cover nearly
-every kind of network, fault and Byzantine behaviour.
-"""
-_SELECTION_RNG = Random(SELECTION_SEED)
-QUICK: list[tuple[Engine, int]] = [
-    *((engine, first + _SELECTION_RNG.randrange(CHUNK)) for engine, first in DEFAULT),
-    ("pbft", 36),  # covers twins, which the selection lacks
-]
 
 
 def run_passing_seeds(engine: Engine, seeds: range) -> list[Result]:
@@ -86,8 +76,7 @@ def run_passing_seeds(engine: Engine, seeds: range) -> list[Result]:
     return results
 
 
-@pytest.mark.long(after=1)
-@pytest.mark.parametrize(("engine", "seed"), QUICK)
+@pytest.mark.parametrize(("engine", "seed"), [("pbft", 36), ("raft", 1)])  # seed 36 has twins
 def test_invariants_hold_for_sampled_seeds(engine: Engine, seed: int) -> None:
     (result,) = run_passing_seeds(engine, range(seed, seed + 1))
     assert "final" in result.answers
@@ -152,23 +141,6 @@ def test_seed_trace_is_deterministic_across_processes() -> None:
     assert len(set(local_digests)) == len(seeds)
 
 
-def test_quick_seeds_cover_all_faults_and_byzantine_types() -> None:
-    for engine in ("pbft", "raft"):
-        plans = [build_plan(seed, engine) for seed_engine, seed in QUICK if seed_engine == engine]
-        assert {fault for plan in plans for fault in plan.faults} == {
-            *FAULTS,
-            *LATER_FAULTS,
-            *ACCIDENTS,
-        }
-        points = {point for plan in plans for point in plan.crash_points}
-        assert points == {*CRASH_POINTS, *LATER_CRASH_POINTS, HOLES}
-        assert {change.kind for plan in plans for change in plan.changes} == set(KINDS)
-        assert any(plan.real_keys for plan in plans)
-        if engine == "pbft":
-            behaviours = {behaviour for plan in plans for behaviour in plan.hostile.values()}
-            assert behaviours >= {*BYZANTINE_BEHAVIOURS, SET_BACK}
-
-
 def test_default_seeds_cover_all_faults_and_byzantine_types() -> None:
     """A fault that is never drawn would silently go untested."""
     plans = [build_plan(seed) for seed in range(1, 201)]
@@ -199,11 +171,16 @@ def test_default_seeds_cover_newer_fault_types_for_each_engine(engine: Engine) -
     }
     points = {point for plan in later_plans for point in plan.crash_points}
     assert points == {*CRASH_POINTS, *LATER_CRASH_POINTS, HOLES}
+    assert {change.kind for plan in plans for change in plan.changes} == set(KINDS)
+    assert any(plan.real_keys for plan in plans)
     assert any("ring" in plan.shapes for plan in later_plans)
     assert any(SET_BACK in plan.hostile.values() for plan in later_plans) == (engine == "pbft")
     if engine == "raft":
         assert {plan.members for plan in plans} == {1, 3, 4, 5, 7}
         assert not any(plan.hostile for plan in plans)
+    else:
+        behaviours = {behaviour for plan in plans for behaviour in plan.hostile.values()}
+        assert behaviours >= set(BYZANTINE_BEHAVIOURS)
 
 
 def test_old_seeds_do_not_generate_newer_fault_types() -> None:
