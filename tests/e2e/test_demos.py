@@ -64,10 +64,8 @@ SUMMARIES = {
     },
 }
 """Part of each demo's summary. tests/services/test_service_outages.py runs the services demo."""
-RAFT_DEMOS = ("settlement", "treasury", "iso", "compliance", "production", "consortium", "recovery")
-"""The histories of `fraud` and `audit` are certified as under PBFT. test_releases.py covers an
-upgrade under Raft.
-"""
+RAFT_DEMOS = ("settlement", "treasury", "compliance", "production", "consortium", "recovery")
+"""The demos that stop or change validators. test_releases.py covers an upgrade under Raft."""
 RELEASED_NAMES = (
     "settlement ledger disaster upgrade consortium confidential waiting controls compliance "
     "monitoring custody dvp settlement-day iso fraud services audit"

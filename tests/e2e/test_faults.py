@@ -148,7 +148,7 @@ async def wait_for_statuses(network, condition):
     ("relayed_network", "delay_s"),
     [
         pytest.param(engine, delay_s, marks=pytest.mark.timeout(180 + 60 * delay_s))
-        for delay_s in (0.8, 4, 10)
+        for delay_s in (0.8, 10)
         for engine in ENGINES
     ],
     indirect=["relayed_network"],

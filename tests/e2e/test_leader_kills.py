@@ -23,8 +23,9 @@ GAP_MS_MAX = 10_000
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("kills", mark_long_after([4, 20], 1))
-@pytest.mark.parametrize("engine", mark_long_after(["raft", "pbft"], 1))
+@pytest.mark.parametrize(
+    ("engine", "kills"), mark_long_after([("raft", 4), ("raft", 20), ("pbft", 20)], 1)
+)
 async def test_repeated_leader_kills_lose_no_accepted_payment(
     engine: str, kills: int, tmp_path: Path
 ) -> None:

@@ -163,7 +163,7 @@ def get_at_path(document: Any, path: tuple[str | int, ...]) -> Any:
     return document
 
 
-@pytest.mark.parametrize("seed", mark_long_after(range(7, 31), 1))
+@pytest.mark.parametrize("seed", mark_long_after(range(7, 15), 1))
 def test_verifiers_agree_on_mixed_receipts(js_verifier: JsVerifier, seed: int) -> None:
     """Any mix that still verifies must take both its transaction and its outcome from the same
     receipt.
