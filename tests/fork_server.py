@@ -4,8 +4,9 @@ Imports take nearly all of the second that a node or a command needs to start. T
 a child of the test process, so `subprocess.Popen` can signal it and wait for it as usual.
 
 Forked processes share a hash seed, write keystores that are cheap to open, and exit without freeing
-their modules. `/proc` shows the server's command line for them. A module that is marked `real_exec`
-starts its processes in the ordinary way.
+their modules. `/proc` shows only the first two words of their commands. A forked `bank run` gets a
+server of its own for its services. A module that is marked `real_exec` starts its processes in the
+ordinary way.
 """
 
 import atexit
@@ -23,6 +24,7 @@ import time
 from contextlib import suppress
 from importlib import import_module
 from itertools import chain
+from pathlib import Path
 from typing import Any, NamedTuple
 
 PRELOADED_MODULES = (
@@ -42,6 +44,7 @@ LAZY_MODULES = {
     "network init": "cli.bootstrap.network_init",
 }
 """The costly modules that a command imports only while it runs."""
+BANK_SERVICES = ("books", "fraud", "iso")
 RUNTIME_VARIABLES = ("TALLYSTICK_", "PYTEST_", "SOFTHSM2_")
 """Prefixes of environment variables that no import reads."""
 PRIVATE_FOLDERS = "TALLYSTICK_TEST_PRIVATE_FOLDERS"
@@ -49,9 +52,10 @@ PRIVATE_FOLDERS = "TALLYSTICK_TEST_PRIVATE_FOLDERS"
 whose folder it starts in or names, and the other parties' folders look empty to it. Requires root.
 """
 REQUEST_BYTES_MAX = 1 << 16
-_PR_SET_CHILD_SUBREAPER = 36
+_PR_SET_CHILD_SUBREAPER, _PR_SET_THP_DISABLE = 36, 41
 _CLONE_NEWNS, _MS_RDONLY, _MS_REC, _MS_PRIVATE = 0x20000, 1, 1 << 14, 1 << 18
 _fork_exec = subprocess._fork_exec
+_random_generators: list[random.Random] = []
 
 
 class Spawn(NamedTuple):
@@ -81,20 +85,28 @@ class Spawn(NamedTuple):
     preexec_fn: Any
 
     @property
+    def ends_with_parent(self) -> bool:
+        function = getattr(self.preexec_fn, "func", None)
+        return getattr(function, "__name__", "") == "end_with_parent"
+
+    @property
     def is_plain(self) -> bool:
         """Whether it inherits everything except its streams, folder, session and environment."""
         return (
             self.kept_fds == (self.error_pipe,)
             and (self.process_group, self.umask) == (-1, -1)
-            and (self.group, self.extra_groups, self.user, self.preexec_fn) == (None,) * 4
+            and (self.group, self.extra_groups, self.user) == (None,) * 3
+            and (self.preexec_fn is None or self.ends_with_parent)
         )
 
 
 class ForkServer:
     """The test's side. The server starts on first use, and ends when it is closed."""
 
-    def __init__(self, python: str = sys.executable) -> None:
-        self._python = python
+    def __init__(
+        self, python: str = sys.executable, connection: socket.socket | None = None
+    ) -> None:
+        self._python, self._socket = python, connection
         self._environment = dict(os.environ)
         self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
@@ -114,7 +126,9 @@ class ForkServer:
         if spawn.environment is not None:
             environment = dict(os.fsdecode(entry).split("=", 1) for entry in spawn.environment)
         changed = {name for name, _ in environment.items() ^ self._environment.items()}
-        request = json.dumps([command[2:], cwd, environment, spawn.new_session]).encode()
+        parent_pid = spawn.ends_with_parent and os.getpid()
+        fields = command[2:], cwd, environment, spawn.new_session, parent_pid
+        request = json.dumps(fields).encode()
         if (
             command[:3]
             not in ([self._python, "-m", name] for name in ("tallystick", "tallystick.node"))
@@ -129,7 +143,7 @@ class ForkServer:
             return self._fork(request, streams)
 
     def _fork(self, request: bytes, streams: list[int]) -> int:
-        if self._process is None:
+        if self._socket is None:
             self._start()
         ours, theirs = socket.socketpair()
         # The server forks twice, and this process adopts the orphan.
@@ -183,17 +197,24 @@ def import_command(words: list[str]) -> None:
         entries = entries[word].subcommands
     if name := LAZY_MODULES.get(" ".join(words[:2])):
         import_module(f"tallystick.{name}")
+    if words[:2] == ["bank", "run"]:
+        for group in BANK_SERVICES:
+            import_command([group, "run"])
 
 
-def serve(requests: socket.socket) -> tuple[bytes, list[int]]:
-    """Fork for each request. Return the request and its descriptors in the new process only."""
+def preload_modules() -> None:
     gc.disable()
+    # A service that got its huge pages would copy all the memory that it shares with the server.
+    ctypes.CDLL(None).prctl(_PR_SET_THP_DISABLE, 1, 0, 0, 0)
     for name in PRELOADED_MODULES:
         import_module(name)
     use_fast_keystores()
     import_module("tallystick.wallet.keys.keystore")._import_eth_keyfile()
-    generators, test_pid = [], os.getppid()
-    requests.send(b"ready")
+
+
+def serve(requests: socket.socket) -> tuple[bytes, list[int]]:
+    """Fork for each request. Return the request and its descriptors in the new process only."""
+    test_pid = os.getppid()
     while True:
         request, fds, _, _ = socket.recv_fds(requests, REQUEST_BYTES_MAX, 4)
         if not request:
@@ -201,7 +222,7 @@ def serve(requests: socket.socket) -> tuple[bytes, list[int]]:
         module, *words = json.loads(request)[0]
         with suppress(ImportError):  # the command reports a missing extra itself
             import_command(words if module == "tallystick" else ["node"])
-        generators += [item for item in gc.get_objects() if type(item) is random.Random]
+        _random_generators.extend(item for item in gc.get_objects() if type(item) is random.Random)
         gc.freeze()
         if os.fork() == 0:
             break
@@ -217,7 +238,7 @@ def serve(requests: socket.socket) -> tuple[bytes, list[int]]:
         os._exit(1)
     requests.close()
     gc.enable()
-    for generator in generators:
+    for generator in _random_generators:
         generator.seed()
     return request, fds
 
@@ -237,9 +258,31 @@ def hide_other_parties(parties: list[list[str]], paths: list[str]) -> None:
         assert libc.mount(b"tmpfs", os.fsencode(folder), b"tmpfs", _MS_RDONLY, None) == 0
 
 
+def set_command_line(words: list[str]) -> None:
+    """Overwrite what `/proc` shows, by which the chaos test finds a service (proc_pid_stat(5))."""
+    start, end = map(int, Path("/proc/self/stat").read_text().rpartition(")")[2].split()[45:47])
+    text = os.fsencode("\0".join([Path(__file__).name, *words]))[: end - start - 1]
+    ctypes.memmove(start, text.ljust(end - start, b"\0"), end - start)
+
+
+def fork_own_server() -> socket.socket | None:
+    """Give this process a server. Return the socket for requests in the server, and None here."""
+    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    if os.fork() == 0:
+        ours.close()
+        set_command_line([])
+        with Path(os.devnull).open("r+b") as null:
+            for fd in range(3):
+                os.dup2(null.fileno(), fd)
+        return theirs
+    theirs.close()
+    subprocess._fork_exec = ForkServer(connection=ours).fork_exec
+    return None
+
+
 def run_request(request: bytes, fds: list[int]) -> None:
     """Become the requested process, report its id, and run its module."""
-    (module, *arguments), cwd, environment, new_session = json.loads(request)
+    (module, *arguments), cwd, environment, new_session, parent_pid = json.loads(request)
     *streams, reply = fds
     for target, fd in enumerate(streams):
         os.dup2(fd, target)
@@ -248,13 +291,19 @@ def run_request(request: bytes, fds: list[int]) -> None:
     os.environ.update(environment)
     if new_session:
         os.setsid()
+    if parent_pid:
+        import_module("tallystick.cli.bank.service_process").end_with_parent(parent_pid)
+    set_command_line(arguments[:2])
     os.write(reply, b"%d" % os.getpid())
     for fd in fds:
         os.close(fd)
     if parties := os.environ.pop(PRIVATE_FOLDERS, ""):
         hide_other_parties(json.loads(parties), [cwd, *arguments])
-    sys.argv[1:] = arguments
-    runpy.run_module(module, run_name="__main__", alter_sys=True)
+    if arguments[:2] == ["bank", "run"] and (requests := fork_own_server()):
+        run_request(*serve(requests))
+    else:
+        sys.argv[1:] = arguments
+        runpy.run_module(module, run_name="__main__", alter_sys=True)
 
 
 def main() -> None:
@@ -269,8 +318,11 @@ def main() -> None:
             if isinstance(exit_code, int):
                 os._exit(exit_code)
 
+    preload_modules()
+    requests = socket.socket(fileno=int(sys.argv[1]))
+    requests.send(b"ready")
     try:
-        run_request(*serve(socket.socket(fileno=int(sys.argv[1]))))
+        run_request(*serve(requests))
     except SystemExit as request:
         exit_code = request.code
         raise

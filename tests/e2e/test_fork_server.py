@@ -56,3 +56,4 @@ def test_process_is_a_child_that_can_be_killed(
         process.kill()
         assert process.wait() == -signal.SIGKILL
     assert (b"fork_server.py" in command_line) == is_forked
+    assert b"\0node\0run\0" in command_line
