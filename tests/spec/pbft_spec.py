@@ -175,10 +175,6 @@ class PbftModel:
     one chain of proposals.
     """
 
-    def list_blocks(self) -> list[str]:
-        chains_by_height = [product("ab", repeat=height) for height in range(1, self.heights + 1)]
-        return ["".join(payloads) for chains in chains_by_height for payloads in chains]
-
     def initial_state(self) -> State:
         return State()
 
@@ -199,37 +195,19 @@ class PbftModel:
             yield from self._view_transitions(state)
 
     def _prepare_transitions(self, state: State) -> Iterator[tuple[str, State]]:
-        used = _used_hashes(state)
-        is_leader_honest = (
-            self.byzantine_views is not None and state.view not in self.byzantine_views
-        )
-        prepared_hashes = [
-            str(block_hash) for member in state.members for _, block_hash in member.prepared
-        ]
-        block_hashes = [name for name in self.list_blocks() if _is_canonical_name(name, used)]
+        block_hashes = _list_canonical_blocks(self.heights, _used_hashes(state))
+        if self.byzantine_views is not None and state.view not in self.byzantine_views:
+            prepared = {str(name) for member in state.members for _, name in member.prepared}
+            block_hashes = tuple(
+                name
+                for name in block_hashes
+                if all(_is_same_chain(name, other) for other in prepared)
+            )
         for index, member in enumerate(state.members):
-            for block_hash in block_hashes:
-                block = (len(block_hash), block_hash)
-                if block in member.prepared:
-                    continue
-                if is_leader_honest and not all(
-                    _is_same_chain(block_hash, prepared_hash) for prepared_hash in prepared_hashes
-                ):
-                    continue
-                if self.rules.may_prepare(
-                    state.tips, member.prepared, block, block_hash[:-1], state.committed
-                ):
-                    known = member.known
-                    if not member.prepared and not self.rules.votes_in_the_past:
-                        matching_tips = [
-                            tip for tip in state.tips if block_hash.startswith(str(tip[2]))
-                        ]
-                        known = max(
-                            known, min(matching_tips or [INITIAL_CERTIFICATE], key=rank), key=rank
-                        )
-                    prepared = tuple(sorted({*member.prepared, block}))
-                    updated = member._replace(known=known, prepared=prepared)
-                    yield f"PREPARE {block_hash}", self._replace_member(state, index, updated)
+            for action, updated in _list_prepares(
+                self.rules, member, block_hashes, state.tips, state.committed
+            ):
+                yield action, self._replace_member(state, index, updated)
 
     def _commit_transitions(self, state: State) -> Iterator[tuple[str, State]]:
         for block_hash in sorted(self._prepared_hashes(state)):
@@ -281,6 +259,32 @@ class PbftModel:
 
 
 @lru_cache(maxsize=100_000)
+def _list_prepares(
+    rules: Rules,
+    member: Member,
+    block_hashes: tuple[str, ...],
+    tips: frozenset[Certificate],
+    committed: frozenset[Link],
+) -> list[tuple[str, Member]]:
+    """Return each PREPARE that a validator may sign, with its state afterwards."""
+    prepares = []
+    for block_hash in block_hashes:
+        block = (len(block_hash), block_hash)
+        if block in member.prepared:
+            continue
+        if rules.may_prepare(tips, member.prepared, block, block_hash[:-1], committed):
+            known = member.known
+            if not member.prepared and not rules.votes_in_the_past:
+                matching_tips = [tip for tip in tips if block_hash.startswith(str(tip[2]))]
+                known = max(known, min(matching_tips or [INITIAL_CERTIFICATE], key=rank), key=rank)
+            updated = member._replace(
+                known=known, prepared=tuple(sorted({*member.prepared, block}))
+            )
+            prepares.append((f"PREPARE {block_hash}", updated))
+    return prepares
+
+
+@lru_cache(maxsize=100_000)
 def _hashes_with_quorum(*ballots: tuple[Place, ...]) -> frozenset[str]:
     """Return the block hashes with two honest votes. The Byzantine validator supplies the third."""
     votes = [str(block_hash) for ballot in ballots for _, block_hash in set(ballot)]
@@ -291,14 +295,18 @@ def _is_same_chain(first: str, second: str) -> bool:
     return first.startswith(second) or second.startswith(first)
 
 
-def _used_hashes(state: State) -> set[str]:
-    block_hashes = {str(block_hash) for *_, block_hash in state.certificates} | {
-        str(block_hash) for block_hash in state.committed
-    }
-    for member in state.members:
-        for votes in (member.prepared, member.committed, member.old_prepared, member.old_committed):
-            block_hashes.update(str(block_hash) for _, block_hash in votes)
-    return {block_hash[:end] for block_hash in block_hashes for end in range(len(block_hash) + 1)}
+def _used_hashes(state: State) -> frozenset[Link]:
+    return state.committed.union(
+        [certificate[2] for certificate in state.certificates],
+        [vote[1] for member in state.members for votes in member[1:] for vote in votes],
+    )
+
+
+@lru_cache(maxsize=100_000)
+def _list_canonical_blocks(heights: int, used: frozenset[Link]) -> tuple[str, ...]:
+    ancestors = {str(name)[:end] for name in used for end in range(len(name) + 1)}
+    chains = (chain for height in range(1, heights + 1) for chain in product("ab", repeat=height))
+    return tuple(name for name in map("".join, chains) if _is_canonical_name(name, ancestors))
 
 
 def _is_canonical_name(block_hash: str, used: set[str]) -> bool:
