@@ -32,10 +32,11 @@ def write_examples(page: Path, folder: Path) -> list[Path]:
 
 @pytest.mark.timeout(600)
 def test_payment_examples_pass_strict_mypy(tmp_path: Path) -> None:
+    cache = tmp_path.with_name("mypy-cache")  # shared with test_outcome_types.py
     files = [file for page in PAGES for file in write_examples(ROOT / "docs" / page, tmp_path)]
     options = "--config-file=", "--strict", "--follow-imports=silent"
     result = subprocess.run(
-        [sys.executable, "-m", "mypy", *options, "--cache-dir", tmp_path / "cache", *files],
+        [sys.executable, "-m", "mypy", *options, "--cache-dir", cache, *files],
         cwd=ROOT,
         capture_output=True,
         text=True,

@@ -9,6 +9,7 @@ import pytest
 import verifier
 
 PYTHON_PROGRAM = """
+# mypy: warn-unreachable
 from typing import assert_type
 
 from tallystick.outcomes import (
@@ -69,7 +70,8 @@ def check_types(*command: object) -> None:
 
 
 def test_mypy_narrows_outcomes(tmp_path: Path) -> None:
-    options = "--strict", "--warn-unreachable", "--follow-imports=silent", "--cache-dir", tmp_path
+    cache = tmp_path.with_name("mypy-cache")  # shared with test_guide_types.py
+    options = "--strict", "--follow-imports=silent", "--cache-dir", cache
     check_types(sys.executable, "-m", "mypy", "--config-file=", *options, "-c", PYTHON_PROGRAM)
 
 
