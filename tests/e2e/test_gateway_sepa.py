@@ -319,3 +319,12 @@ async def test_customer_cannot_stop_a_payment_of_a_running_gateway(
     monkeypatch.setattr(other_accounts, "unix_ms", lambda: started_ms)
     async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, 0)) == [status]
+
+
+async def test_inquiry_does_not_make_uetr_permanent(net, new_gateway_dir, txid):
+    folder = new_gateway_dir()
+    async with run_gateway(folder, payment_id="uetr") as hub:
+        assert await send(hub, sepa_payment(txid)) == ["refused"]
+        await hub.answers(sepa_about(STATUS, txid))
+    async with run_gateway(folder, payment_id="txid") as hub:
+        assert await send(hub, sepa_payment(txid)) == ["ACSC"]

@@ -57,8 +57,11 @@ class DeclaredForms:
     def next_id(self) -> bytes:
         return _MARKER_ID.hash(len(self.history).to_bytes(4))
 
-    async def synchronize(self, lookups: Lookups, now_ms: int) -> Verdict | None:
-        """Read new markers, and record this instance's setting once. Return PDNG if that fails."""
+    async def synchronize(self, lookups: Lookups, now_ms: int, has_uetr: bool) -> Verdict | None:
+        """Read new markers, and record this instance's setting once. Return PDNG if that fails.
+
+        Only a payment that `has_uetr` records `uetr`, so that a wrong setting can be corrected.
+        """
         flag_id = _MARKER_ID.hash(b"uetr")  # validators remember this id even without its block
         while True:
             id_ = self.next_id
@@ -66,7 +69,7 @@ class DeclaredForms:
                 lookups = await self._check.find_earlier_transactions([id_])
             if (marker := lookups.get(id_)) is None and id_ == self.next_id:
                 self._is_recorded |= self.current in (self.setting, "uetr")
-                if self._is_recorded:
+                if self._is_recorded or (self.setting == "uetr" and not has_uetr):
                     return None
                 note = _NOTE.pack(self.setting.encode(), now_ms, now_ms + self._valid_for_ms)
                 if self.setting == "uetr":

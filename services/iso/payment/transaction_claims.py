@@ -170,7 +170,8 @@ class TransactionClaims:
         payments = [item for item in payments if derive_transaction_uetr(item[1].content)]
         if not payments:
             return {}
-        if failure := await self.forms.synchronize(lookups or {}, self.wallet.now_ms()):
+        has_uetr = not all(lacks_uetr(message) for _, message in payments)
+        if failure := await self.forms.synchronize(lookups or {}, self.wallet.now_ms(), has_uetr):
             return {row.number: failure for row, _ in payments}
         declared, has_history = self.forms.current, bool(self.forms.history)
         messages = [item for _, item in payments if has_history or lacks_uetr(item)]
@@ -255,7 +256,7 @@ class TransactionClaims:
         id_ = _hash_claim_id(derived_uetr, 1)
         if marker := (await self._look_up({id_}, {})).get(id_):
             return _decode_claim(marker)
-        return await self.forms.synchronize({}, self.wallet.now_ms())
+        return await self.forms.synchronize({}, self.wallet.now_ms(), has_uetr=False)
 
     async def find_undeclared(self, messages: Sequence[Message]) -> FileRejection | None:
         """Return the rejection of a file with a new payment in a form that `payment_id` excludes.
