@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from tallystick.network.proofs.id_statements import NONCE_BYTES
 from tallystick.network.proofs.payment_details import extract_payment
 from tallystick.network.proofs.payment_events import signed_legs
-from tallystick.network.proofs.return_statements import ReturnQuery
+from tallystick.network.proofs.return_statements import ReturnQuery, ReturnStatement
 from tallystick.network.proofs.uetr_ids import derive_return_ids
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.transactions import Leg
@@ -124,7 +124,8 @@ async def query_validators(
 ) -> ReturnedAmount | None:
     """Have f+1 validators confirm a payment, and return how much of it was returned.
 
-    Returns None if they run an earlier release. Raises `Unreachable` if too few agree in time.
+    Returns None if they run an earlier release, or if their ids are incomplete and none objects.
+    Raises `Unreachable` if too few agree in time.
     """
     query, timeouts = _build_query(wallet, payment, min_height), wallet.endpoints.patience
     deadline_s = time.monotonic() + (timeouts.unreachable_s if timeout_s is None else timeout_s)
@@ -134,7 +135,9 @@ async def query_validators(
         await lookup.run()
         if statement := lookup.agreed:
             return ReturnedAmount(statement.settled_minor, statement.pending_minor)
-        if lookup.is_unsupported:
+        doubts = [item.missing for item in lookup.statements if item != ReturnStatement()]
+        lacks_ids = set(doubts) == {"ids"} and len(doubts) > wallet.checker.members.faults
+        if lookup.is_unsupported or lacks_ids:
             return None
         missing = {statement.missing for statement in lookup.statements if statement.missing}
         if "amount" in missing and not query.amounts:
@@ -164,7 +167,7 @@ async def _fetch_reported_amount(
 async def _fetch_unconfirmed_amount(
     wallet: PayingWallet, payment: Entry, min_height: int
 ) -> ReturnedAmount:
-    """Check the root account, and then trust the books, as validators up to 0.4.0 require."""
+    """Check the root account, and then trust the books, because the validators cannot search."""
     with suppress(Denied, Archived, NotFound):
         bank = ParticipantId((await wallet.reader.balance(wallet.account)).participant)
         for return_id in derive_return_ids(payment.id):

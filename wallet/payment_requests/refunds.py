@@ -20,7 +20,7 @@ from msgspec import structs
 
 from tallystick.network.proofs.payment_details import describe_value_type
 from tallystick.network.proofs.payment_refs import encode_refund_reference, get_payment_reference
-from tallystick.network.proofs.uetr_ids import derive_return_ids
+from tallystick.network.proofs.uetr_ids import derive_return_ids, parse_uetr_id
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
@@ -401,13 +401,14 @@ def _build_refund_labels(
     """Return the 12-byte labels that a refund with this name can have. A new one gets the first.
 
     If the payment paid a payment request, the label is keyed with that request's secret, so the
-    name cannot be guessed without it. A deal has no request, and a split's other payees need not
-    have it, so their labels are unkeyed.
+    name cannot be guessed without it. A deal or a gateway's payment has no request, and a split's
+    other payees need not have it, so their labels are unkeyed.
     """
     position = payment.payment_place
     if not (payment.request and name):
         return [refund_label(position, name, secret=b"")]
-    unkeyed_labels = [unkeyed_label(position, name)] if len(payment.legs) > 1 else []
+    may_lack_request = len(payment.legs) > 1 or parse_uetr_id(payment.id)
+    unkeyed_labels = [unkeyed_label(position, name)] if may_lack_request else []
     payment_request = request or wallet.books.orders.find(payment.request)
     if payment_request is not None and payment_request.commitment == payment.request:
         return [refund_label(position, name, payment_request.secret), *unkeyed_labels]

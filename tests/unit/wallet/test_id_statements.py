@@ -250,3 +250,18 @@ async def test_validators_of_an_earlier_release_leave_returns_to_the_books(valid
     fetch.side_effect = Unreachable("It is down.")
     with pytest.raises(Unreachable):
         await gateway_returns.fetch_returned_amount(wallet, PAYMENT, [], None)
+
+
+async def test_incomplete_ids_leave_returns_to_the_books_unless_a_validator_objects(
+    validators, monkeypatch
+):
+    async def ask(*statements):
+        monkeypatch.setattr(ReturnsLookup, "statements", statements)
+        return await gateway_returns.query_validators(validators.wallet, PAYMENT, 0, 0)
+
+    monkeypatch.setattr(ReturnsLookup, "run", AsyncMock())
+    incomplete = ReturnStatement(missing="ids")
+    assert await ask(incomplete, incomplete, ReturnStatement()) is None
+    for others in [ReturnStatement()], [incomplete, ReturnStatement(5)]:
+        with pytest.raises(Unreachable, match="does not reach back"):
+            await ask(incomplete, *others)

@@ -8,8 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from tallystick.network.proofs.payment_refs import encode_refund_reference
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.refund_ids import refund_label
+from tallystick.wallet.core.refund_ids import refund_label, unkeyed_label
 from tallystick.wallet.errors import NotSent
 from tallystick.wallet.history.entries import parse_position
 from tallystick.wallet.payment_requests import refunds
@@ -127,3 +128,9 @@ async def test_deal_refund_with_idempotency_key_needs_no_request_and_detects_rep
     keyed_refund = make_earlier_refund(refund_label(leg.place, "a", b"secret"))
     with pytest.raises(NotSent, match="requires the text of the payment request"):
         refunds._has_label(keyed_refund, leg, "a", first)
+
+
+async def test_named_refund_of_a_gateway_payment_needs_no_request(shop):
+    id_ = derive_payment_id("pacs.008", "eb6305c9-1f7f-49de-aed0-16487c27b42d")
+    payment = SimpleNamespace(id=id_, payment_place="3-0", request=b"f" * 32, legs=())
+    assert refunds._build_refund_labels(shop, payment, "a", None) == [unkeyed_label("3-0", "a")]
