@@ -7,7 +7,7 @@ win. Numbers are those of `message_numbers`.
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from heapq import nsmallest
 from itertools import islice
 from typing import Any, Final, TypeVar
@@ -161,11 +161,8 @@ def add_messages(
             connection.execute(_INSERT_MESSAGE, rows)
         except IntegrityError:
             raise KeyTaken("another gateway instance is storing the same message") from None
-        link_records(
-            connection,
-            KIND,
-            ((person, message.key) for message in messages for person in message.people),
-        )
+        links = ((person, message.key) for message in messages for person in message.people)
+        link_records(connection, KIND, links)
 
 
 def release_file(connection: Connection, file: int, due_ms: int, count: int | None = None) -> int:
@@ -545,14 +542,7 @@ def _to_message_row(row: Sequence[Any]) -> MessageRow:
 
 
 def _to_response_row(answer: Answer) -> dict[str, object]:
-    return {
-        "id": answer.id,
-        "message": get_row_number(answer.message),
-        "status": answer.status,
-        "sealed": answer.sealed,
-        "made_ms": answer.made_ms,
-        "staged": 0,
-    }
+    return asdict(answer) | {"message": get_row_number(answer.message), "staged": 0}
 
 
 def _unreleased_conditions(file: int) -> tuple[ColumnElement[bool], ...]:
