@@ -25,6 +25,9 @@ ESSENTIAL_TESTS = (
 )
 """The files and functions that the quick run includes, whatever they cost."""
 LONG_TESTS = {
+    "tests/chaos/test_instant_results.py::test_two_instances_give_both_hubs_each_result": (
+        "founds its own production network, because it stops services and closes a business day"
+    ),
     "tests/e2e/test_fresh_system.py::test_readme_quickstart_settles_on_fresh_debian": (
         "installs two Debian systems, and the project in each"
     ),
