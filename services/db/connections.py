@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
@@ -45,6 +46,8 @@ _log = structlog.get_logger("tallystick.books")
 
 P = ParamSpec("P")
 T = TypeVar("T")
+
+_IS_PRIMARY_REQUIRED: Final = ContextVar("is_primary_required", default=False)
 
 READERS: Final = 4
 """Maximum number of concurrent reads. Further reads wait."""
@@ -136,6 +139,16 @@ class Database(Protocol):
         ...
 
     async def close(self) -> None: ...
+
+
+@contextmanager
+def require_primary() -> Iterator[None]:
+    """Keep this task's reads off the replica, which may lag and cannot see the primary's locks."""
+    token = _IS_PRIMARY_REQUIRED.set(True)
+    try:
+        yield
+    finally:
+        _IS_PRIMARY_REQUIRED.reset(token)
 
 
 def open_database(url: str, replica: str = "", cache_kb: int = CACHE_KB) -> Database:
@@ -383,8 +396,8 @@ class PostgresDatabase:
 
         with translate_errors(postgres_error_message):
             prefer_primary = time.monotonic() - self._last_durable_write_s < READ_PRIMARY_S
-            engines = reversed(self._read_engines) if prefer_primary else self._read_engines
-            *preferred_engines, fallback_engine = engines
+            engines = self._read_engines[-1:] if _IS_PRIMARY_REQUIRED.get() else self._read_engines
+            *preferred_engines, fallback_engine = engines[::-1] if prefer_primary else engines
             for engine in preferred_engines:
                 try:
                     return await self._run_transaction(engine, run)

@@ -14,6 +14,7 @@ from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.person_keys import KEY_LIST, MARKS, PEOPLE, batched
 
 LinkedIds = dict[bytes | str, set[bytes]]
+Spellings = dict[str, dict[str, bytes]]
 
 _LINKED: Final = PEOPLE.alias("linked")
 _GROUPS: Final = (
@@ -46,7 +47,24 @@ def read_linked_ids(
     texts = {key for key in keys if isinstance(key, str)}
     for mark in texts:
         holders[mark].add(mark)
-    for mark in holders:
+    found = read_spellings(connection, cipher, holders, texts)
+    links = [(key, id_) for mark in found for id_ in found[mark].values() for key in holders[mark]]
+    read_groups({person for _, person in links if person not in linked})
+    results = {key: set(linked[key]) for key in keys}
+    for key, person in links:
+        results[key] |= linked[person]
+    return results
+
+
+def read_spellings(
+    connection: Connection,
+    cipher: IdentifierCipher,
+    marks: Collection[str],
+    exact_marks: Collection[str] = (),
+) -> Spellings:
+    """Return the known spellings of accounts. `exact_marks` are also looked up as written."""
+    texts = set(exact_marks)
+    for mark in marks:
         if number := identifiers.split_account(mark)[1]:
             texts.update([f"/{number}"], identifiers.list_iban_identifiers(mark))
     owners = {
@@ -54,10 +72,7 @@ def read_linked_ids(
         for batch in batched(map(cipher.token, texts))
         for row in connection.execute(_OWNERS, {"keys": batch})
     }
-    pairs = identifiers.iter_same_accounts(holders, owners) if owners else ()
-    links = [(key, owners[other]) for mark, other in pairs for key in holders[mark]]
-    read_groups({person for _, person in links if person not in linked})
-    results = {key: set(linked[key]) for key in keys}
-    for key, person in links:
-        results[key] |= linked[person]
-    return results
+    spellings: Spellings = {}
+    for mark, other in identifiers.iter_same_accounts(marks, sorted(owners)) if owners else ():
+        spellings.setdefault(mark, {})[other] = owners[other]
+    return spellings

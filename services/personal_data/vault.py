@@ -26,8 +26,8 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from sqlalchemy import Connection, delete, func, insert, select, update
 
 from tallystick.common.errors import OperationalError, invariant
+from tallystick.services.personal_data import account_links
 from tallystick.services.personal_data import person_keys as persons
-from tallystick.services.personal_data.account_links import LinkedIds, read_linked_ids
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import (
     NAME,
@@ -271,10 +271,15 @@ class Vault:
         owners = self.keys.read(lambda keys: persons.find_owners(keys, cipher, mark_sets))
         return [owner.id for owner in owners if owner]
 
-    def find_linked_ids(self, keys: Collection[bytes | str]) -> LinkedIds:
+    def find_linked_ids(self, keys: Collection[bytes | str]) -> account_links.LinkedIds:
         """Return the ids and ledger accounts behind each person id or account identifier."""
         cipher = self.cipher_for_identifiers
-        return self.keys.read(lambda connection: read_linked_ids(connection, cipher, keys))
+        return self.keys.read(lambda source: account_links.read_linked_ids(source, cipher, keys))
+
+    def find_spellings(self, marks: Collection[str]) -> account_links.Spellings:
+        """Return the other identifiers of each account, such as an IBAN's BBAN, with their ids."""
+        cipher = self.cipher_for_identifiers
+        return self.keys.read(lambda keys: account_links.read_spellings(keys, cipher, marks))
 
     def get_user_names(self, people: Collection[PersonId]) -> dict[bytes, str]:
         """Return the user name (the subject of their access token) for each of these person ids,

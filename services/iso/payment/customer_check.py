@@ -35,7 +35,7 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
     gateway_rejection_status,
 )
-from tallystick.services.iso.store.customers import identify_customers
+from tallystick.services.iso.store.customers import add_other_spellings, identify_customers
 from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
 from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.services.personal_data.identifiers import NUMBER_MARK, ledger_account_identifier
@@ -74,7 +74,7 @@ class _Candidate(NamedTuple):
     ledger_minor: int
     """What those accounts have paid in the last 24 hours."""
     people: tuple[bytes | None, ...]
-    """The customer's ids. An account number can have one for each of the bank's BICs."""
+    """The customer's ids. An account has one for each way in which it is written."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +159,9 @@ class CustomerCheck:
             for id_, message, amount, *_ in payments
         ]
         identified = identify_customers(snapshot, self.vault, self.own_agent, drafts)
+        owners: dict[str, bytes] = {}
+        if identified and self.limits.limits:
+            owners = add_other_spellings(snapshot, self.vault, self.bank, identified)
         linked: dict[bytes | None, tuple[bytes, ...]] = {None: ()}
         ledger_totals: dict[tuple[tuple[bytes, ...], str], int] = {}
         candidates = []
@@ -173,7 +176,7 @@ class CustomerCheck:
             if accounts and limit and limit.per_day is not None and key not in ledger_totals:
                 ledger_totals[key] = sum_ledger_payments(snapshot, *key, now_ms - DAY_MS)
             ledger_minor = ledger_totals.get(key, 0)
-            people: tuple[bytes | None, ...] = (row.person,)
+            people: tuple[bytes | None, ...] = (row.person, *filter(None, map(owners.get, marks)))
             if limit and row.person and any(mark.startswith(NUMBER_MARK) for mark in marks):
                 people += self.vault.get_ids_and_identifiers(row.person)[0]
             candidates.append(

@@ -136,10 +136,11 @@ class DirectoryRouter:
     async def _read_routes(self, messages: Sequence[Message]) -> list[Route | Verdict]:
         targets = [self._extract_target(message) for message in messages]
         identifiers = {mark for target in targets for mark in _target_identifiers(target)}
-        identifiers |= {mark for message in messages for mark in self._debtor_identifiers(message)}
+        debtors = [self._debtor_identifiers(message) for message in messages]
+        identifiers.update(*debtors)
         directory = await self._books.run_query(self._read_directory, identifiers)
         routes = []
-        for message, target in zip(messages, targets, strict=True):
+        for message, target, debtor_marks in zip(messages, targets, debtors, strict=True):
             if isinstance(message.content, Initiation):
                 rejection = self._reject_foreign_debit(message, directory)
                 route = rejection or _resolve_order_route(target, directory)
@@ -156,7 +157,7 @@ class DirectoryRouter:
                 route = await self._books.run_query(
                     self._resolve_return_route, message.content, bank
                 )
-            debtor = _find_first_match(directory, self._debtor_identifiers(message))
+            debtor = _find_first_match(directory, debtor_marks)
             if isinstance(route, Route) and debtor is not None and debtor.is_own_customer:
                 route = replace(route, customer=debtor.account)
             routes.append(route)
@@ -164,11 +165,14 @@ class DirectoryRouter:
 
     def _debtor_identifiers(self, message: Message) -> list[str]:
         """Return the directory's identifiers for the account of the ordering customer."""
-        if (debit := _get_debit_side(message)) is None:
+        debit = _get_debit_side(message)
+        if debit is None or (account := normalize_account(debit.debtor_account)) is None:
             return []
-        agents = debit.debtor_agent, self._own_agent
-        targets = (Target(normalize_account(debit.debtor_account), agent) for agent in agents)
-        marks = [mark for target in targets for mark in _account_identifiers(target)]
+        number = account.iban[4:] if account.iban else account.number
+        codes = dict.fromkeys(map(bank_identifier, (debit.debtor_agent, self._own_agent)))
+        marks = [account_number_identifier(code, number) for code in codes if code and number]
+        if account.iban:
+            return [iban_identifier(account.iban), *marks]
         return marks and marks + list_iban_identifiers(marks[0])
 
     def _resolve_return_route(

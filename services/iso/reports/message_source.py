@@ -99,6 +99,10 @@ class GatewayMessages:
         now_ms: int,
     ) -> Sequence[LimitUse]:
         """Return a customer's limits in each asset. The first of `people` that has any decides."""
+        if vault := snapshot.vault:
+            marks = [mark for person in people for mark in vault.list_own_identifiers(person)]
+            spellings = vault.find_spellings(marks).values()
+            people = [*people, *(id_ for group in spellings for id_ in group.values())]
         connection, since_ms, keys = snapshot.connection, now_ms - DAY_MS, [*people, b""]
         rows = connection.execute(select(CUSTOMER_LIMITS).where(CUSTOMER_LIMITS.c.person.in_(keys)))
         limits = {row.asset: row for row in sorted(rows, key=lambda row: -keys.index(row.person))}

@@ -104,6 +104,27 @@ def identify_customers(
     return results
 
 
+def add_other_spellings(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, payments: list[IdentifiedPayment]
+) -> dict[str, bytes]:
+    """Add to each payment the identifiers and the ledger account that its customer has under other
+    spellings of their account, such as an IBAN's BBAN. Return the person id of each spelling.
+    """
+    spellings = vault.find_spellings({mark for item in payments for mark in item.identifiers})
+    people = {mark: id_ for group in spellings.values() for mark, id_ in group.items()}
+    entries = find_entries(snapshot.connection, vault, bank, people)
+    directory = {mark: matches[0].payee for mark, matches in entries.items()}
+    own_accounts = _select_customer_accounts(snapshot, bank, directory)
+    for index, (payment, marks) in enumerate(payments if people else ()):
+        others = [other for mark in marks for other in spellings.get(mark, ())]
+        payees = [directory[mark] for mark in others if mark in directory]
+        others += [mark for payee in payees for mark in payee.unique_identifiers]
+        accounts = (payee.account for payee in payees if payee.account in own_accounts)
+        row = payment._replace(account=payment.account or next(accounts, None))
+        payments[index] = IdentifiedPayment(row, (*marks, *others))
+    return people
+
+
 def _select_customer_accounts(
     snapshot: ReadSnapshot, bank: int, directory: Mapping[str, Payee]
 ) -> set[bytes]:

@@ -24,6 +24,7 @@ from tallystick.services.books.payments.control_signing import list_signers
 from tallystick.services.books.queries.customers import END_MS
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.db.connections import require_primary
 from tallystick.services.personal_data.authors import pseudonymize_subject
 from tallystick.services.personal_data.vault import PersonId
 
@@ -56,9 +57,11 @@ async def show_customer_page(page_request: PageRequest) -> web.StreamResponse:
         cursor = int(match[1]), int(match[2])
     elif before:
         raise bad_request_error("This link to older payments is invalid. Open the customer again.")
-    record = await page_request.run_query(
-        lambda snapshot, _: load_customer_file(snapshot, officer, key, cursor, page_request.now_ms)
-    )
+    terms = officer, key, cursor, page_request.now_ms
+    with require_primary():  # only it can show that a freeze is in force
+        record = await page_request.run_query(
+            lambda snapshot, _: load_customer_file(snapshot, *terms)
+        )
     await page_request.record_view(f"/customers/{record.named.id.hex()}", before)
     return page_request.render_page(
         "customer.html",

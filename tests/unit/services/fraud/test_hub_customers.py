@@ -27,6 +27,7 @@ from tallystick.services.fraud.monitoring.backtest import Backtest, replay_ledge
 from tallystick.services.iso.messages.customer_limits import CustomerLimit, LimitTable
 from tallystick.services.iso.messages.payment_status import encode_refusal_note
 from tallystick.services.iso.payment.customer_check import OVER_LIMIT
+from tallystick.services.iso.store.limit_usage import store_limits
 from tallystick.services.personal_data.tables import ERASED, STORE
 from tests.books.customer_day import run_customer_day
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, open_hub_bank
@@ -143,6 +144,29 @@ async def test_account_that_the_directory_lists_at_a_branch_has_one_total(bank):
     ):
         agent = agent_xml("DbtrAgt", f"BANKDEFF{branch}")
         assert await bank.check(make_order(("Ann", "1234"), amount, agent=agent)) == [reason]
+
+
+async def test_iban_and_bban_share_their_limit_and_total(bank):
+    pairs = (ERIKA[1], ERIKA[1][4:]), (MAX[1][4:], MAX[1])
+    bank.set_limits(*(CustomerLimit("USD", per_day="30", customer=text) for text, _ in pairs))
+    await bank.database.write(store_limits, bank.vault, bank.limits)
+    for listed, other in pairs:
+        steps = (other, 31), (listed, 20), (other, 11), (other, 10), (listed, 1), (other[5:], 99)
+        orders = [make_order(("Ann", account), amount) for account, amount in steps]
+        assert await bank.check(*orders[:4]) == ["AM14", None, "AM14", None]
+        assert await bank.check(*orders[4:]) == ["AM14", None]
+        customer = ALDER, bank.vault.search_persons(other), (), bank.ledger.now_ms
+        (usage,) = await bank.books.run_query(bank.books.messages.read_limits, *customer)
+        assert usage[0] == usage.per_day == 30_00
+
+
+async def test_ledger_accounts_limit_applies_to_the_spelling_that_the_directory_lacks(bank):
+    await bank.screening.name(bank.checking, *ERIKA)
+    await bank.screening.name(bank.savings, MAX[0], bic="BANKDEFF500", number=MAX[1][4:])
+    for holder, debtor in ((bank.checking, (ERIKA[0], ERIKA[1][4:])), (bank.savings, MAX)):
+        bank.set_limits(CustomerLimit("USD", per_day="100", customer=holder.account.hex()))
+        await bank.pay(bank.make_payment(holder, 60_00))
+        assert await bank.check(make_order(debtor, 41), make_order(debtor, 40)) == ["AM14", None]
 
 
 async def test_erasing_a_creditor_leaves_the_debtors_total_unchanged(bank):

@@ -18,6 +18,7 @@ from tallystick.services.db.connections import (
     Database,
     SqliteDatabase,
     open_database,
+    require_primary,
     write_when_reachable,
 )
 from tallystick.services.db.network_filesystems import detect_network_file_system
@@ -206,6 +207,8 @@ async def test_durable_write_is_readable_despite_replica_lag(
         await database.close()
     database = open_database(primary, replica=replica)
     await database.write(run_sql, "insert into notes values ('computed')")
+    with require_primary():
+        assert await database.read(run_sql, "select words from notes") == [("computed",)]
     assert await database.read(run_sql, "select words from notes") == []
     await database.write_durably(run_sql, "insert into notes values ('added')")
     assert ("added",) in await database.read(run_sql, "select words from notes")

@@ -13,8 +13,10 @@ from tallystick.services.books.compliance.cases.customer_freezes import (
     find_frozen_payments,
     freeze_customer,
 )
+from tallystick.services.books.compliance.cases.customer_queries import CustomerFile
 from tallystick.services.books.compliance.screening.hits import FROZEN_CUSTOMER
 from tallystick.services.books.database.store.customer_payments import load_hub_customers
+from tallystick.services.db.connections import _IS_PRIMARY_REQUIRED
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
@@ -24,6 +26,7 @@ from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.personal_data.identifiers import iter_same_accounts
 from tests.books.hub_customers import BAKER, ERIKA, MAX, OWN_AGENT, make_order, serve_hub_bank
 from tests.books.ledgers import ALDER
+from tests.books.page_client import PageClient
 
 
 @pytest.fixture(scope="module")
@@ -33,6 +36,7 @@ def bank(tmp_path_factory):
         for mark in (f"iban:{ERIKA[1]}", f"number:BANKDEFF/{MAX[1][4:]}"):
             target = bank.vault, ALDER, bank.vault.get_or_create_person(mark)
             bank.harness.run(bank.database.write_durably(freeze_customer, *target, **order))
+        bank.harness.run(bank.screening.name(bank.birch, *BAKER))
         yield bank
 
 
@@ -82,7 +86,24 @@ def test_ledger_restriction_stops_the_spelling_that_the_directory_lacks(bank, ha
     frozen = run(bank.books.run_query(find_frozen_payments, bank.vault, ALDER, ids))
     assert frozen == {ids[0]: {holder.account}}
     router = DirectoryRouter(bank.books, bank.vault, ALDER, int, OWN_AGENT)
-    assert f"iban:{iban}" in router._debtor_identifiers(orders[0].message)
+    routes = run(router.resolve_routes([order.message for order in orders]))
+    assert [route.customer for route in routes] == [holder.account, None]
+
+
+def test_customer_page_reads_the_freeze_from_the_primary(bank, monkeypatch):
+    read, requires_primary = bank.books.run_query, {}
+
+    async def record_read(*args, **kwargs):
+        result = await read(*args, **kwargs)
+        requires_primary[type(result)] = _IS_PRIMARY_REQUIRED.get()
+        return result
+
+    bank.harness.run(bank.check(make_order(ERIKA, 10)))
+    monkeypatch.setattr(bank.books, "run_query", record_read)
+    officer = PageClient(bank.harness).sign_in(bank.harness.token("read:own compliance", ALDER))
+    page = officer.open(f"/customers/{bank.vault.search_persons(ERIKA[1])[0].hex()}")
+    assert "The freeze is being applied" in page.text
+    assert requires_primary[CustomerFile]
 
 
 def test_equal_numbers_at_different_banks_are_different_accounts():
