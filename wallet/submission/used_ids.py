@@ -157,6 +157,7 @@ class UsedIds:
     def reset_after_fork(self) -> None:
         """Drop the parent process's unsent lookups after a fork."""
         self._batcher.reset_after_fork()
+        self._checker.epochs.reset_after_fork()
         self._active_lookups = 0
 
     def expire_cached_height(self) -> None:
@@ -263,6 +264,7 @@ class UsedIds:
         """
         if time.monotonic() < self._denied_until_s:
             return NoOutcome(Word.LEDGER)
+        await self._checker.epochs.refresh_validator_set()
         finding = None
         is_busy = self._active_lookups > UNMERGED_CALLS_MAX
         if (

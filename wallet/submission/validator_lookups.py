@@ -193,6 +193,7 @@ class _SignedLookup(ValidatorLookup):
 
     async def run(self) -> None:
         """Ask the validators, and ask again if a response reveals that more of them must agree."""
+        await self._checker.epochs.refresh_validator_set()
         faults = -1
         while faults < self._checker.members.faults:
             faults = self._checker.members.faults

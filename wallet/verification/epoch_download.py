@@ -1,6 +1,8 @@
 """Downloads validator set changes from the nodes. `network.proofs.trust` verifies each of them."""
 
 import asyncio
+import math
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, ParamSpec, TypeVar
@@ -11,7 +13,7 @@ from tallystick.network.proofs.trust import Trust
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire import bounds
 from tallystick.network.wire.errors import Refused
-from tallystick.wallet.errors import BadFile, Unreachable, Untrusted, WalletError
+from tallystick.wallet.errors import BadFile, Denied, NotFound, Unreachable, Untrusted, WalletError
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent
 from tallystick.wallet.transport.responses import read_json
 from tallystick.wallet.transport.trust_file import save_trust
@@ -20,7 +22,12 @@ PAGE_TIMEOUT_S: Final = 10.0
 """Timeout for one page, which has up to 2.5 MB with 64 validators."""
 RATE_LIMITED_RETRIES_MAX: Final = 5
 """How often a page is requested again from a node whose rate limit refused it."""
-
+REFRESH_INTERVAL_S: Final = 600.0
+REFRESH_RETRY_S: Final = 30.0
+"""Replaces the interval after a refresh to which at most half of the nodes responded."""
+REFRESH_TIMEOUT_S: Final = 2.0
+STRAGGLER_WAIT_S: Final = 0.3
+"""How long a refresh waits for the remaining nodes once most have responded."""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -33,6 +40,25 @@ class EpochFetcher:
         self._verifier, self._nodes = verifier, nodes
         self._saved_epoch = max(verifier.trust.epoch, bounds.EPOCHS_PROVEN_MAX)
         self._download_lock = asyncio.Lock()
+        self._refresh_due_s = -math.inf
+
+    def reset_after_fork(self) -> None:
+        """Drop the lock, which a task of the parent process may hold."""
+        self._download_lock = asyncio.Lock()
+
+    async def refresh_validator_set(self) -> None:
+        """Learn the newest set, unless that was done recently. Call this before counting f+1
+        responses that prove nothing, because f grows with the set.
+        """
+        called_s, nodes, trust = time.monotonic(), self._nodes, self._verifier.trust
+        if nodes is None or called_s < self._refresh_due_s:
+            return
+        async with self._download_lock:
+            if called_s < self._refresh_due_s:
+                return
+            interval_s = await _poll_nodes(nodes, trust, use_fallbacks=False)
+            interval_s = interval_s or await _poll_nodes(nodes, trust, use_fallbacks=True)
+            self._refresh_due_s = time.monotonic() + interval_s
 
     async def run_check(self, check: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Return `check(*args)`. If it lacked a validator set, fetch that and call it again.
@@ -64,6 +90,37 @@ class EpochFetcher:
                 await download_epoch_steps(self._nodes, trust, epoch)
             except WalletError as error:
                 raise Untrusted(f"a proof cannot be verified: {error.message}") from None
+
+
+async def _poll_nodes(endpoints: Endpoints, trust: Trust, *, use_fallbacks: bool) -> float:
+    """Extend `trust` from the nodes concurrently. Return the seconds until the next refresh, which
+    is 0 if none responded.
+    """
+    response_count = 0
+
+    async def poll(endpoint: Endpoint) -> None:
+        nonlocal response_count
+        with suppress(Silent, WalletError):
+            async with endpoints.open_fresh_connection(endpoint) as connection:
+                with suppress(NotFound, Denied, Untrusted):  # asking again would not help
+                    await _download_from_node(endpoints, connection, trust)
+            response_count += 1
+            if response_count == len(targets) // 2 + 1 and not timeout.expired():
+                timeout.reschedule(asyncio.get_running_loop().time() + STRAGGLER_WAIT_S)
+
+    targets = [
+        endpoint
+        for endpoint in endpoints.all
+        if endpoint.is_fallback == use_fallbacks
+        for _ in endpoint.entry.pins  # once for each node behind a load balancer
+    ]
+    timeout_s = min(REFRESH_TIMEOUT_S, endpoints.patience.answer_s)
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s) as timeout:
+            await asyncio.gather(*map(poll, targets))
+    if response_count > len(targets) // 2:
+        return REFRESH_INTERVAL_S
+    return REFRESH_RETRY_S if response_count else 0.0
 
 
 async def download_epoch_steps(

@@ -121,7 +121,8 @@ class Checker:
         self.banks = list_known_banks(genesis)
         """The founding banks, and the admitted banks that have been verified so far."""
         self._verifier = Verifier(genesis)
-        self.run = EpochFetcher(self._verifier, nodes).run_check
+        self.epochs = EpochFetcher(self._verifier, nodes)
+        self.run = self.epochs.run_check
         """Calls a function that verifies proofs, and fetches the validator sets that it lacks."""
         self._exponents = {asset.code: asset.exponent for asset in genesis.assets}
         self.height = 0

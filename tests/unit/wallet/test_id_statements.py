@@ -160,6 +160,43 @@ async def test_lookup_is_repeated_if_the_validator_set_has_grown(
     assert (await wallet.used_ids.query_validators(wallet.account, [ID])).tally.is_complete
 
 
+@pytest.mark.parametrize("query", ["receipt", "ids", "returns"])
+async def test_one_validator_cannot_hide_that_the_set_has_grown(validators, monkeypatch, query):
+    async def download(_endpoints, endpoint, _trust):
+        asked.append(endpoint.name)
+        if endpoint.name == nodes[3].name:
+            await asyncio.Event().wait()
+        if endpoint.name != nodes[0].name:
+            verifier._newest_members = grown
+
+    async def deny_return(lookup, endpoint):
+        payload = RETURN_STATEMENT.encode(ReturnStatement())
+        statement = validators.sign_payload(lookup._query, grown.members[0].id, 1, payload)
+        body = json.dumps({"statements": [statement]}).encode()
+        return SimpleNamespace(status=200, body=body, node=endpoint.name, key=endpoint.entry.pin)
+
+    wallet, nodes, asked = validators.wallet, validators.cluster.nodes, []
+    verifier = wallet.checker._verifier
+    grown = verifier.newest_members
+    verifier._newest_members = replace(grown, members=grown.members[:3])
+    monkeypatch.setattr(epoch_download, "_download_from_node", download)
+    validators.uses[wallet.account, ID] = PAID
+    if query == "receipt":
+        nodes[0].pruned = False
+        results = await asyncio.gather(
+            validators.look_up(), validators.look_up(), return_exceptions=True
+        )
+        assert [type(result) for result in results] == [UsedBefore] * 2
+    elif query == "ids":
+        validators.forge_first_response = lambda ids, signer: [validators.sign(ids, signer, 1, ())]
+        assert (await wallet.used_ids.find_candidates(wallet.account, [ID]))[0] == {ID}
+    else:
+        monkeypatch.setattr(ReturnsLookup, "_send_request", deny_return)
+        with pytest.raises(Unreachable):
+            await gateway_returns.query_validators(wallet, PAYMENT, 0, 0)
+    assert asked == [node.name for node in nodes]
+
+
 async def test_one_false_claim_does_not_block_a_payment(validators):
     validators.forge_first_response = lambda query, signer: [
         validators.sign(query, signer, 2, ((ID, PAID),))
