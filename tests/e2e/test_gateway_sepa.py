@@ -27,6 +27,7 @@ from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway import (
     build_customer_file,
     build_evidence,
+    enable_fingerprints,
     execute_sql,
     fetch_payee_balance,
     run_gateway,
@@ -273,8 +274,9 @@ async def test_uetr_is_permanent(net, new_gateway_dir, txid, uetr, monkeypatch, 
 
 @pytest.mark.parametrize("setting", ["txid", "uetr"])
 async def test_only_the_message_that_was_paid_gets_its_status_after_a_restore(
-    net, new_gateway_dir, txid, uetr, setting
+    net, new_gateway_dir, txid, uetr, setting, monkeypatch
 ):
+    enable_fingerprints(monkeypatch)
     ids, before = (txid, uetr if setting == "uetr" else None), await fetch_payee_balance(net)
     for _ in range(2):  # each copy has a new MsgId
         async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:

@@ -33,7 +33,6 @@ class ApprovalStage:
     approvals: PaymentApprovals
     signing: PaymentSigner
     vault: Vault
-    bank: int
 
     async def apply(
         self,
@@ -119,14 +118,23 @@ class ApprovalStage:
         }
 
     def _sign_payment(self, payment: RoutedPayment) -> Signed:
-        fingerprint = compute_fingerprints(self.vault, payment.message)[0]
         root, route, terms = payment.root, payment.route, payment.terms
-        # Another bank would take a `Transfer`'s fingerprint for the commitment to a lost message.
-        if root == ZERO and route.bank == self.bank and not (terms.queue or terms.may_hold):
-            root = fingerprint
         return self.signing.sign(
-            payment.row.key, route.payee, payment.amount, root, terms, fingerprint
+            payment.row.key,
+            route.payee,
+            payment.amount,
+            root,
+            terms,
+            self._choose_fingerprint(payment),
         )
+
+    def _choose_fingerprint(self, payment: RoutedPayment) -> bytes:
+        """Without a commitment, SDKs would take a fingerprint for the payment's reference, and
+        reject a retry of the settled payment as a different one.
+        """
+        if payment.root == ZERO:
+            return ZERO
+        return compute_fingerprints(self.vault, payment.message)[0]
 
     def _matches_approval(self, payment: RoutedPayment, approval: StoredApproval) -> bool:
         """Return whether the payee's account and the gateway's key are still the approved ones."""

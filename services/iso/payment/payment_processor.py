@@ -142,7 +142,7 @@ class PaymentProcessor:
             ledger.restrictions,
             give_up_ms,
         )
-        self._approval_stage = ApprovalStage(ledger.approvals, ledger.signing, vault, bank)
+        self._approval_stage = ApprovalStage(ledger.approvals, ledger.signing, vault)
         self._value_dates = ValueDates(ledger.rules, ledger.refusals, zone)
         self._sender = sender
         self._own_bank = bank

@@ -165,7 +165,7 @@ class PaymentSigner:
         fingerprint: bytes,
     ) -> Signed:
         """Build and sign a ledger payment that includes a hash commitment to its ISO 20022
-        message. A `Transfer` has no second field for the message's `fingerprint`.
+        message. A `Transfer` gets no `fingerprint`: SDKs read its `payload_root` as a reference.
         """
         wallet = self.wallet
         transfer_args = (payee, amount.currency, amount.minor)
