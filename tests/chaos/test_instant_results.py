@@ -22,8 +22,8 @@ from tallystick import BlockingWallet
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.clock import unix_ms
 from tallystick.network.wire.transactions.queues import BusinessDay, date_to_number
-from tests.production import test_instant
-from tests.production.test_instant import pay, read_codes, send
+from tests.production import instant_checks
+from tests.production.instant_checks import pay, read_codes, send
 
 
 class HubOverHttps(PaymentHub):
@@ -140,9 +140,9 @@ def test_two_instances_give_both_hubs_each_result(tmp_path):
         network = traffic.network
         for bank in network.banks:
             bank.hub = HubOverHttps(bank, traffic.hubs[bank.bic])
-        test_instant.test_payment_that_fails_its_own_banks_checks_is_never_offered(network)
-        test_instant.test_offer_settles_only_if_it_is_accepted(network, tmp_path)
-        test_instant.test_sanctions_hit_blocks_the_amount_in_both_directions(network)
+        instant_checks.check_payers_controls(network)
+        instant_checks.check_offers(network, tmp_path)
+        instant_checks.check_sanctions_hits(network)
         check_network_rules(network)
         check_missing_screening(network)
         check_lost_quorum(network)

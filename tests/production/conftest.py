@@ -17,7 +17,7 @@ import pytest
 
 pytest.register_assert_rewrite(
     *(f"tests.lifecycle.{name}" for name in ("actions", "conformance", "readers", "senders")),
-    *(f"tests.production.{name}" for name in ("hub_sender", "lifecycle_run")),
+    *(f"tests.production.{name}" for name in ("hub_sender", "instant_checks", "lifecycle_run")),
 )
 
 from localnet.consortium import Consortium  # noqa: E402
