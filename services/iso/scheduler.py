@@ -13,6 +13,13 @@ from typing import Final, Generic, TypeVar
 
 BATCH_SIZE: Final = 500
 """Maximum number of messages per batch."""
+SHARED_BATCH_SIZE: Final = 100
+"""The same beside an urgent lane, with two full batches at a time. Urgent messages wait behind
+those in both banks' databases and fraud services.
+"""
+YIELDING_BATCH_SIZE: Final = 40
+YIELD_S: Final = 10.0
+"""How long after an urgent batch the other lane runs one full batch of that size at a time."""
 OVERLAP_SIZES: Final = (1, 50, 250)
 """Messages needed to start a batch while none, one or two await their outcomes. After that, only
 full batches start.
@@ -44,8 +51,12 @@ class _Batch:
 class Lane(Generic[T]):
     """A queue of messages with its own capacity and pace. Messages are identified by number."""
 
-    def __init__(self, wait_s_max: float = SLOW_BATCH_S, poll_s: float = math.inf) -> None:
+    def __init__(
+        self, wait_s_max: float = SLOW_BATCH_S, poll_s: float = math.inf, is_shared: bool = False
+    ) -> None:
         """`wait_s_max` is the longest that messages collect behind a batch."""
+        self._is_shared = is_shared
+        self.yield_until_s = -math.inf
         self.queue: dict[int, T] = {}
         """The messages that this instance has just stored, oldest first."""
         self.admitted: set[int] = set()
@@ -71,16 +82,25 @@ class Lane(Generic[T]):
             self.queue |= messages
         return has_room
 
+    def compute_limits(self, now_s: float) -> tuple[int, int]:
+        """Return the maximum number of messages in the next batch, and in all active ones."""
+        if not self._is_shared:
+            return BATCH_SIZE, ACTIVE_MAX
+        if now_s < self.yield_until_s:
+            return YIELDING_BATCH_SIZE, 2 * YIELDING_BATCH_SIZE - 1
+        return SHARED_BATCH_SIZE, 2 * SHARED_BATCH_SIZE
+
     def compute_start_s(self, now_s: float) -> float:
         """Return when to ask again if nothing else happens, or `now_s` to start a batch."""
         active = [batch for batch in self._batches if now_s < batch.started_s + SLOW_BATCH_S]
         if _count_messages(self._batches) >= IN_PROGRESS_MAX:
             return math.inf
-        if _count_messages(active) + BATCH_SIZE > ACTIVE_MAX:
+        batch_size, active_max = self.compute_limits(now_s)
+        if _count_messages(active) + batch_size > active_max:
             return active[0].started_s + SLOW_BATCH_S
         if not (self.queue or self.has_backlog) and now_s < self.poll_s:
             return self.poll_s
-        if self.has_backlog or len(self.queue) >= BATCH_SIZE:
+        if self.has_backlog or len(self.queue) >= batch_size:
             return now_s
         wait_s = min(self._wait_s_max, WAIT_FACTOR * median_low(self._ledger_times_s))
         ends_s = [batch.started_s + wait_s for batch in active if not batch.has_outcomes]

@@ -36,7 +36,7 @@ from tallystick.services.iso.payment.payment_attempts import (
 )
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
-from tallystick.services.iso.scheduler import BATCH_SIZE, SLOW_BATCH_S, Lane
+from tallystick.services.iso.scheduler import BATCH_SIZE, SLOW_BATCH_S, YIELD_S, Lane
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
@@ -106,7 +106,7 @@ class GatewayWorker:
         self._open_after_ms = open_after_ms
         # A queued message must start before its reservation ends and another instance takes it.
         wait_s_max = 0.8 * CLAIM_MS / 1_000 if parts.shared_account else SLOW_BATCH_S
-        self._ordinary = Lane[PaymentWithRow](wait_s_max, poll_s=0.0)
+        self._ordinary = Lane[PaymentWithRow](wait_s_max, 0.0, is_shared=parts.has_urgent_lane)
         self._urgent = Lane[PaymentWithRow](wait_s_max=0.2, poll_s=0.0)
         self._wakeups = {self._ordinary: asyncio.Event(), self._urgent: asyncio.Event()}
         self._reserved: list[int] = []
@@ -181,6 +181,8 @@ class GatewayWorker:
             if (delay_s := lane.compute_start_s(now_s) - now_s) > 0:
                 await sleep_unless_stopped(min(delay_s, POLL_INTERVAL_S), self._wakeups[lane])
             elif rows := await self._select_batch(is_urgent=lane is self._urgent):
+                if lane is self._urgent:
+                    self._ordinary.yield_until_s = now_s + YIELD_S
                 parsed = lane.start((row.number for row in rows), time.monotonic())
                 group.create_task(self._run_batch(lane, rows, parsed))
 
@@ -209,8 +211,9 @@ class GatewayWorker:
             return fresh
         lane.poll_s = time.monotonic() + POLL_INTERVAL_S
         waiting = lane.admitted | lane.queue.keys()
+        count = _get_batch_size(lane)
         rows = await self._read_due_messages(is_urgent)
-        lane.has_backlog = len(rows) == BATCH_SIZE or bool(self._reserved and not is_urgent)
+        lane.has_backlog = len(rows) >= count or bool(self._reserved and not is_urgent)
         if not lane.has_backlog:  # another instance took the others, or a later poll finds them
             lane.remove(waiting.difference(lane.list_running(), (row.number for row in rows)))
         return rows
@@ -258,34 +261,36 @@ class GatewayWorker:
 
         This runs separately from the batches, so senders get a status even if processing is stuck.
         """
-        parts, after = self._parts, 0
+        parts, lane = self._parts, self._ordinary
         before_ms = parts.now_ms() - self._open_after_ms - RECHECK_MS
-        while rows := await parts.database.read(
-            message_store.read_unanswered_messages, before_ms, after
-        ):
-            await self.report_pending(rows)
-            after = max(row.number for row in rows)
+        numbers = iter(await parts.database.read(message_store.list_overdue_numbers, before_ms))
+        while page := list(islice(numbers, _get_batch_size(lane))):
+            started_s = time.monotonic()
+            await self.report_pending(await parts.answers.list_open_messages(page))
+            if started_s < lane.yield_until_s:
+                await asyncio.sleep(2 * (time.monotonic() - started_s))
 
     async def _read_due_messages(self, is_urgent: bool = False) -> list[message_store.MessageRow]:
         parts, now_ms = self._parts, self._parts.now_ms()
         lane = self._urgent if is_urgent else self._ordinary
+        count = _get_batch_size(lane)
         busy, urgency = lane.list_running(), is_urgent if parts.has_urgent_lane else None
         try:
             if parts.shared_account is None:
                 return await parts.database.read(
-                    message_store.read_due_messages, now_ms, BATCH_SIZE, busy, urgency
+                    message_store.read_due_messages, now_ms, count, busy, urgency
                 )
             reserved = [row.number for row in _list_queued(lane) if now_ms - row.came_ms < CLAIM_MS]
             if not is_urgent:
-                reserved += self._reserved[:BATCH_SIZE]
-                del self._reserved[:BATCH_SIZE]
+                reserved += self._reserved[:count]
+                del self._reserved[:count]
             # An instance that cannot pay takes only what the others have left for a while.
             due_ms, reserved = (now_ms - CLAIM_MS, []) if self._is_impaired else (now_ms, reserved)
             claim = (
                 parts.shared_account,
                 0 if self._is_draining else due_ms,
                 now_ms + CLAIM_MS,
-                BATCH_SIZE,
+                count,
                 busy,
                 reserved,
             )
@@ -500,8 +505,12 @@ class GatewayWorker:
             yield None
 
 
+def _get_batch_size(lane: Lane[PaymentWithRow]) -> int:
+    return lane.compute_limits(time.monotonic())[0]
+
+
 def _list_queued(lane: Lane[PaymentWithRow]) -> list[message_store.MessageRow]:
-    return [row for row, _ in islice(lane.queue.values(), BATCH_SIZE)]
+    return [row for row, _ in islice(lane.queue.values(), _get_batch_size(lane))]
 
 
 OUTCOME_UNKNOWN_TEXT: Final = "The outcome of the payment is not known yet."

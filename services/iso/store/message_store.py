@@ -8,7 +8,6 @@ win. Numbers are those of `message_numbers`.
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from heapq import nsmallest
 from itertools import islice
 from typing import Any, Final, TypeVar
 
@@ -449,24 +448,14 @@ def open_keys(connection: Connection, names: Iterable[str]) -> list[bytes]:
     return list(connection.scalars(select(MESSAGES.c.key).where(*is_open)))
 
 
-def read_unanswered_messages(
-    connection: Connection, came_before_ms: int, after: int
-) -> list[MessageRow]:
-    """Return the next page of unfinished messages that arrived before a given time and have had no
-    response yet.
-
-    `after` is the last message number of the previous page.
-    """
+def list_overdue_numbers(connection: Connection, came_before_ms: int) -> list[int]:
+    """Return the unfinished messages that arrived before a time and have had no response yet."""
     has_response = select(ANSWERS.c.id).where(ANSWERS.c.message == MESSAGES.c.number).exists()
     query = _IDENTITIES.where(
         MESSAGES.c.due_ms > 0, MESSAGES.c.came_ms < came_before_ms, ~has_response
     )
     # Sort in Python, so that the database uses the index of open messages instead of a full scan.
-    page = nsmallest(
-        KEYS_PER_QUERY_MAX,
-        (number for number in select_numbers(connection, query) if number > after),
-    )
-    return read_open_messages(connection, page)
+    return sorted(select_numbers(connection, query))
 
 
 def read_backlog(connection: Connection) -> tuple[int, int | None]:

@@ -140,3 +140,22 @@ async def test_urgent_payment_and_its_retry_pass_a_full_worker(
             status.set_result(verdict)
         (response,) = await gateway.answers.wait_for_final_responses(result.numbers[:1], 120)
     assert b"ACSC" in response
+
+
+async def test_backlog_runs_in_fewer_and_smaller_batches_after_an_urgent_payment(
+    gateway, batches, monkeypatch
+):
+    limits = {"SHARED_BATCH_SIZE": 4, "YIELDING_BATCH_SIZE": 2, "SLOW_BATCH_S": 600}
+    for name, value in limits.items():
+        monkeypatch.setattr(scheduler, name, value)
+    monkeypatch.setattr(worker, "YIELD_S", 600)
+    first, second, *others = make_uetrs(18)
+    async with asyncio.timeout(120):
+        gateway.worker.accept(await gateway.take(*map(payment_xml, others)))
+        for uetr, sizes in (first, [4, 4, 1]), (second, [2, 1]):
+            running = [await batches.get() for _ in sizes[1:]]
+            await post(gateway, build_instant(uetr, gateway.now_ms))
+            running.append(await batches.get())
+            assert [size for size, _ in running] == sizes
+            for _, status in running:
+                status.set_result(SETTLED)
