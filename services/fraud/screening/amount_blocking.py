@@ -57,6 +57,7 @@ class _Step(NamedTuple):
     rechecks: bool = False
     refusal: str | None = None
     is_manual: bool = False
+    lacks_order: bool | None = None
 
 
 class AmountBlocking:
@@ -132,6 +133,7 @@ class AmountBlocking:
                 payment,
                 state=step.state or payment.state,
                 is_manual=step.is_manual or payment.is_manual,
+                lacks_order=payment.lacks_order if step.lacks_order is None else step.lacks_order,
                 due_ms=now_ms + delay_ms if draft or step.rechecks else None,
                 refusal=payment.refusal if step.refusal is None else step.refusal,
                 sent_until_ms=draft.valid_until_ms
@@ -230,11 +232,19 @@ def _plan_release(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
 
 def _plan_return(snapshot: ReadSnapshot, enforcement: Enforcement) -> _Step:
     """Pay a return from other funds, because it can fail and the attester blocks only once."""
-    state, due = enforcement.payment.state, _Step("return_due", rechecks=True, refusal="")
+    state, due = (
+        enforcement.payment.state,
+        _Step("return_due", rechecks=True, refusal="", lacks_order=False),
+    )
+    lacks_order = state == "held" or (
+        state == "return_sent" and bool(enforcement.payment.lacks_order)
+    )
     if enforcement.outcome == "settled":
         return _plan_lift(snapshot, enforcement, _Step("returned", refusal=""))
     if enforcement.outcome == "pending":
-        return _Step("return_sent", rechecks=True)
+        return _Step("return_sent", rechecks=True, lacks_order=lacks_order)
+    if lacks_order:  # it has failed, and nobody will send it again
+        return _Step("held", rechecks=True, lacks_order=False)
     if state != "returning":
         return _Step(rechecks=True)
     if enforcement.find_return_error():

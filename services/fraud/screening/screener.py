@@ -301,7 +301,8 @@ class Screener:
             collected[payment] = collect_evidence(lists, expanded, payment_parties.is_complete)
             if not payment_parties.is_complete:
                 self.status.unnamed_payments += 1
-            elif not is_current:
+            # An assessment without a result is final, but a resend can restore a lost message.
+            if not is_current and (payment_parties.is_complete or payment_parties.lacks_message):
                 failed.add(payment.digest)
             if time.monotonic() > deadline_s:
                 break

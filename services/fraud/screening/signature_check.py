@@ -22,6 +22,7 @@ from tallystick.services.books.compliance.screening.hits import (
     RESCREEN_MESSAGES,
     HitState,
     load_hits,
+    load_hits_for_people,
 )
 from tallystick.services.books.compliance.screening.lists import ListVersion, list_versions
 from tallystick.services.books.compliance.screening.policy import Policy, Release, Settings
@@ -84,11 +85,14 @@ class SignatureCheck:
         return policy.settings
 
     def require_findings(self, connection: Connection, findings: Iterable[Finding]) -> None:
-        """Check the cleared hits on these findings' parties."""
+        """Check the cleared hits on these findings' parties. A credit's hit clears no match, and
+        the gateway ends it without signatures when the message arrives.
+        """
         for bank, marks in {(finding.bank, finding.party.marks) for finding in findings}:
             person = self._vault.get_or_create_person(*marks)
-            query = select(HITS.c.id).filter_by(bank=bank, person=person, state="cleared")
-            if self.find_unsigned_hits(connection, bank, connection.scalars(query).all()):
+            hits = load_hits_for_people(connection, self._vault, bank, [person])
+            ids = [hit.id for hit in hits if hit.state == "cleared" and hit.matches]
+            if self.find_unsigned_hits(connection, bank, ids):
                 raise NotSigned("a decision lacks the signatures of two reviewers")
 
     def verify_states(

@@ -44,6 +44,7 @@ class StoppedPayment(NamedTuple):
     approved_action: str | None = None
     first_approver: str | None = None
     is_manual: bool | None = None
+    lacks_order: bool | None = None
 
     @property
     def is_incoming(self) -> bool:
@@ -111,7 +112,11 @@ def find_ordered_returns(
 ) -> set[tuple[bytes, bytes]]:
     """Return the payer and id of those of these received payments that officers are returning."""
     stopped = find_stopped_payments(connection, bank, payment_ids)
-    return {key for key in stopped if stopped[key].state in ("return_due", "return_sent")}
+    return {
+        key
+        for key, payment in stopped.items()
+        if payment.state in ("return_due", "return_sent") and not payment.lacks_order
+    }
 
 
 def load_payment_hit_states(

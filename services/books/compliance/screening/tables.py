@@ -97,6 +97,7 @@ STOPPED: Final = Table(
     Column("approved_action", String(16)),
     Column("first_approver", String(160)),
     Column("is_manual", Boolean),
+    Column("lacks_order", Boolean),
 )
 """One row for each signed payment in `BLOCKED`, with the progress of its enforcement.
 
@@ -108,6 +109,7 @@ STOPPED: Final = Table(
 - `is_waived`: officers have recorded why the case can close without the outstanding step.
 - `approved_action`, `first_approver`: what the first of two officers approved, and their pseudonym.
 - `is_manual`: it was released without a message, to be credited by hand, so none is delivered.
+- `lacks_order`: its pending return was found on the ledger, and no order of officers is on record.
 """
 Index("screening_stopped_due", STOPPED.c.due_ms)
 Index("screening_stopped_payment", STOPPED.c.payment)

@@ -15,10 +15,12 @@ from tallystick.network.wire.transactions import Attest, Restrict, Subject
 from tallystick.network.wire.transactions.controls import Assessment, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.services.books.compliance.cases.customer_freezes import freeze_customer
+from tallystick.services.books.compliance.restores.reopening import reopen_decisions
 from tallystick.services.books.compliance.screening import requests
 from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
 from tallystick.services.books.compliance.screening.records import _list_retention_records
+from tallystick.services.books.compliance.screening.stopped_payments import find_ordered_returns
 from tallystick.services.books.compliance.screening.tables import BLOCKED
 from tallystick.services.books.database.store.customer_payments import (
     CustomerPayment,
@@ -64,9 +66,9 @@ def store_name(gateway, id_, name, *others, build_key=requests.outgoing_request_
     write(gateway, requests.add_requests, gateway.vault, [requests.ScreeningRequest(*fields)])
 
 
-def queue_clear_payment(gateway, amount_minor):
+def queue_clear_payment(gateway, amount_minor, id_=None):
     """Queue a payment that was attested as clear, and whose names the store does not have."""
-    scenario, id_ = gateway.scenario, new_id()
+    scenario, id_ = gateway.scenario, id_ or new_id()
     leg = gateway.account, gateway.birch, "USD", amount_minor
     terms = {
         "options": int(InstructionOption.MAY_QUEUE),
@@ -165,6 +167,34 @@ def test_running_service_finds_a_pending_payments_lost_hit_again(gateway):
     gateway.bank.import_name("Unrelated Entry")
     gateway.bank.decide(name, "clear_hit")
     assert settle(gateway) == 0
+
+
+def test_payment_whose_message_a_restore_lost_can_be_assessed_later(gateway):
+    id_, failed, payees = new_id(), set(), (gateway.birch.account,)
+    payment = PaymentToScreen(id_, ALDER, gateway.account.account, id_, payees, "USD", 1)
+    write(gateway, mark_lists_for_reimport)
+    screen = gateway.bank.screening.screener.screen
+    results = gateway.run(screen([payment], gateway.ledger.now_ms, math.inf, failed=failed))
+    gateway.bank.import_name("Second Unrelated Entry")
+    assert (results, failed) == ({}, {id_})
+
+
+def test_pending_return_without_an_order_is_screened_and_can_fail(tmp_path):
+    name = "Ravenko Stellmire"
+    with open_receiving_bank(tmp_path, level=9) as gateway:
+        gateway.bank.import_name(name)
+        incoming, ledger = gateway.receive(name), gateway.ledger
+        gateway.work()
+        queue_clear_payment(gateway, AMOUNT_MINOR, derive_payment_id("pacs.004", incoming.uetr))
+        write(gateway, reopen_decisions, gateway.vault, ledger.now_ms)
+        gateway.work()
+        assert gateway.read_payment(name)["state"] == "return_sent"
+        assert write(gateway, find_ordered_returns, ALDER, [incoming.id]) == set()
+        ledger.now_ms += 3_700_000
+        ledger.seal()
+        gateway.work()
+        assert gateway.read_payment(name)["state"] == "held"
+        assert gateway.read_blocked_minor(incoming.raw) == AMOUNT_MINOR
 
 
 def test_each_attempt_raises_an_alert(gateway):

@@ -136,6 +136,15 @@ async def test_clearance_needs_two_reviewers_keys_and_outlives_their_departure(d
     assert await desk.is_hit() is False
 
 
+async def test_ended_hit_of_a_credit_does_not_void_its_partys_clearance(desk):
+    await desk.clear(OLGA, OMAR)
+    ids = await desk.read(lambda connection: connection.scalars(select(HITS.c.id)).all())
+    (hit,) = await desk.read(hits.load_hits, desk.bank.vault, ALDER, ids)
+    await desk.write(hits.add_hit, desk.bank.vault, ALDER, hit.party, (), 1, bytes(hits.ID_BYTES))
+    await desk.execute(update(HITS).values(state="cleared"))
+    assert await desk.is_hit() is False
+
+
 async def test_history_names_a_signer_who_is_not_the_tokens_holder(desk):
     keys = {"Olga": OLGA.key, "Omar Lindt": OMAR.key}
     await desk.write(update_log, desk.bank.vault, ALDER, SETTINGS, keys, desk.pin)

@@ -24,3 +24,4 @@ def upgrade() -> None:
         sa.Column("content", sa.LargeBinary, nullable=False),
     )
     op.add_column("screening_stopped", sa.Column("is_manual", sa.Boolean))
+    op.add_column("screening_stopped", sa.Column("lacks_order", sa.Boolean))
