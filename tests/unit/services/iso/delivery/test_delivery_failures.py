@@ -107,7 +107,7 @@ async def test_staged_message_of_erased_person_is_deleted(fake_ledger, tmp_path,
         assert birch.received_files() == []
 
 
-async def test_full_disk_at_sender_postpones_resend(fake_ledger, tmp_path, monkeypatch):
+async def test_full_disk_at_sender_does_not_stop_a_resend(fake_ledger, tmp_path, monkeypatch):
     payment = make_outbound_payment(
         fake_ledger, fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
     )
@@ -119,7 +119,7 @@ async def test_full_disk_at_sender_postpones_resend(fake_ledger, tmp_path, monke
         await alder.sender.hand_over(BIRCH, [payment])
         monkeypatch.setattr(alder.database, "write_durably", raise_disk_full)
         results = await alder.sender.resend(BIRCH, [payment.payment], fake_ledger.now_ms)
-        assert results == [DeliveryFailure("", "the disk is full")]
+        assert results == [DeliveryFailure("", "the message was sent again")]
 
 
 async def test_recall_is_delivered_once_after_its_payment(fake_ledger, tmp_path):
