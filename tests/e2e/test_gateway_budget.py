@@ -220,7 +220,7 @@ async def test_lookup_that_times_out_is_not_repeated_for_each_id(payer, tmp_path
         check = hub.gateway.worker._parts.inquiries.ledger.before
         results = await check.find_earlier_transactions([bytes([n]) * 32 for n in range(40)])
         assert [result.is_unknown for result in results.values()] == [True] * 40
-        assert len(paths) == 1
+        assert [path.partition("?")[0].rpartition("/")[2] for path in paths] == ["epochs", "ids"]
 
 
 async def test_overloaded_gateway_refuses_a_new_payment_but_answers_a_resend(

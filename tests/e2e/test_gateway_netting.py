@@ -130,7 +130,7 @@ async def test_full_queue_rejects_payment_until_recall_frees_slot(net, gateway_d
         queue = QueueTerms(now_ms + 3_600_000, 0, Priority.NORMAL, is_for_customer=False)
         terms = SigningTerms(now_ms, 600_000, may_hold=False, queue=queue)
         payments = [
-            signer.sign(n.to_bytes(32), net.account("bank-c"), Amount("USD", 1), ZERO, terms)
+            signer.sign(n.to_bytes(32), net.account("bank-c"), Amount("USD", 1), ZERO, terms, ZERO)
             for n in range(1, bounds.QUEUE_PAYMENTS_MAX)
         ]
         await signer.wallet.submit_many(payments, wait="ordered")
