@@ -19,7 +19,7 @@ them.
 """
 LOW_PRIORITY = ("nice", "-n", "10")
 IDLE_PRIORITY = ("chrt", "--idle", "0", *LOW_PRIORITY)
-"""Linux treats a core with only such processes as free, so a server that wakes gets it at once."""
+"""Linux treats a core with only such processes as free, so a server that wakes gets it first."""
 SLOTS = 4
 """Tests with servers wait about half of the time. More slots would make their timeouts expire."""
 LONG_SLOTS = 3

@@ -176,8 +176,8 @@ def _list_spellings(name: str, word: str, entry: ListEntry) -> list[str]:
     initials = [other for other in others if len(other) == 1]
     if len(word) < 3 or (len(initials) < 2 and _QUALIFIERS.isdisjoint(others)):
         return []
-    family, _, given = name.partition(",")
-    return [name, f"{given} {family}"] if entry.kind == "person" else [name]
+    family_name, _, given_name = name.partition(",")
+    return [name, f"{given_name} {family_name}"] if entry.kind == "person" else [name]
 
 
 def _spell(text: str) -> str:

@@ -114,7 +114,7 @@ class ReceivedOffers:
             elif key in plain and key not in known:
                 if offer := self._rebuild_offer(snapshot, key, item, message, accepted_ms):
                     offers[key] = offer
-                elif self._may_have_rejected(snapshot.connection, sender, message):
+                elif self._may_repeat_rejected_offer(snapshot.connection, sender, message):
                     verdicts[key] = instant_terms.TOO_OLD
             elif key.id not in deadlines_ms:
                 continue
@@ -254,7 +254,9 @@ class ReceivedOffers:
             return offer._replace(answered_ms=None, refusal="MS03", ended_ms=now_ms)
         return offer
 
-    def _may_have_rejected(self, connection: Connection, sender: int, message: Message) -> bool:
+    def _may_repeat_rejected_offer(
+        self, connection: Connection, sender: int, message: Message
+    ) -> bool:
         """Return whether an ordinary `INST` message may repeat a lost offer that ended with RJCT.
 
         A failover can lose offers unnoticed, so no restore is required if the sender makes offers.

@@ -158,10 +158,10 @@ class LedgerStatus:
             ):
                 unproven.append(RoutedPayment(row, message, amount, route, terms, root))
         return verdicts | dict.fromkeys(
-            await self._find_unconfirmed(unproven), _MESSAGE_UNCONFIRMED
+            await self._find_unconfirmed_messages(unproven), _MESSAGE_UNCONFIRMED
         )
 
-    async def _find_unconfirmed(self, payments: list[RoutedPayment]) -> set[int]:
+    async def _find_unconfirmed_messages(self, payments: list[RoutedPayment]) -> set[int]:
         """Return the numbers of the messages that neither bank's store links to their payments."""
         keys = [Key(Side.SENT, item.route.bank, item.row.key) for item in payments]
         rows = await self._database.read(interbank_store.fetch_rows, keys) if keys else {}
