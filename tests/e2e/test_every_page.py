@@ -47,6 +47,13 @@ __all__ = ["browser", "chromium"]  # fixtures
 
 
 UNKNOWN_OUTCOME = OutcomeUnknown("No final answer: waited 30 s", reference=None)
+SIGN_IN_FIRST = {"HX-Redirect": "#sign-in"}
+REFRESH_SCRIPT = """async (isSigningOut) => {
+  addEventListener("submit", (event) => event.preventDefault()); // the next page is slow
+  if (isSigningOut) document.querySelector("form.who").requestSubmit();
+  await htmx.ajax("GET", "/ended", { source: "#main" });
+  return location.hash === "#sign-in";
+}"""
 
 
 class IndexingBank(FakeBank):
@@ -459,6 +466,14 @@ def test_tours_reach_every_route_and_template(site: Site) -> None:
     }
     missing = sorted(routes - site.log.routes) + sorted(templates - set(site.log.templates))
     assert not missing, f"add these to a tour: {missing}"
+
+
+@pytest.mark.parametrize("is_signing_out", [False, True])
+def test_refresh_after_session_ends_redirects_except_during_sign_out(site, is_signing_out):
+    with site.visit("read:own", site.bank.root) as user:
+        user.tab.route("**/ended", lambda route: route.fulfill(status=401, headers=SIGN_IN_FIRST))
+        assert user.tab.evaluate(REFRESH_SCRIPT, is_signing_out) == (not is_signing_out)
+        user.problems[:] = [problem for problem in user.problems if "401" not in problem]
 
 
 def test_unlocked_key_signs_across_pages_until_it_is_locked(site: Site) -> None:

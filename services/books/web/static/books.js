@@ -111,6 +111,15 @@
   document.addEventListener("htmx:beforeRequest", (event) => {
     if (document.hidden) event.preventDefault();
   });
+  /* A refresh that finds the session ended redirects, which would cancel the rest of a sign-out. */
+  let isSigningOut = false;
+  document.addEventListener("submit", (event) => {
+    isSigningOut = event.target.getAttribute("action") === "/sign-out";
+  });
+  addEventListener("pageshow", () => (isSigningOut = false));
+  document.addEventListener("htmx:beforeOnLoad", (event) => {
+    if (isSigningOut && event.detail.xhr.status === 401) event.preventDefault();
+  });
   document.addEventListener("htmx:responseError", () => setStaleNotice(true));
   document.addEventListener("htmx:sendError", () => setStaleNotice(true));
   document.addEventListener("htmx:oobAfterSwap", drawAllCharts);
