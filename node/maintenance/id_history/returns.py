@@ -38,6 +38,8 @@ from tallystick.node.maintenance.id_history.store import IdStore
 RETURNS_MESSAGE: Final = "returns"
 ACCOUNTS_PER_STEP: Final = 256
 """Number of accounts searched per event loop iteration, a few milliseconds of work."""
+PAUSE_RATIO: Final = 4
+"""Pause after a step ÷ its CPU time. All queries together get at most a fifth of the event loop."""
 SEARCHES_MAX: Final = 1_024
 """Number of searches whose progress is kept, so that a repeated query continues where it ended."""
 
@@ -87,7 +89,7 @@ class ReturnLookup:
 
     @asynccontextmanager
     async def _take_turn(self, height: int) -> AsyncIterator[None]:
-        """Run a step that needs every id from `height`. All steps get at most half of the time."""
+        """Run a step that needs every id from `height`, then leave the event loop to others."""
         async with self._turn:
             started_s, first = time.thread_time(), self._ledger.first
             if (self._store.find_span(first - 1).first if self._store else first) > height:
@@ -95,7 +97,7 @@ class ReturnLookup:
             try:
                 yield
             finally:
-                await asyncio.sleep(time.thread_time() - started_s)
+                await asyncio.sleep((time.thread_time() - started_s) * PAUSE_RATIO)
 
     async def _build_statement(self, query: ReturnQuery) -> ReturnStatement:
         if self._ledger.height < max(query.min_height, query.height):

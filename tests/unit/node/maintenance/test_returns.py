@@ -1,7 +1,8 @@
 """A validator's search for the returns of a payment, before and after pruning."""
 
+import itertools
 from contextlib import closing
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from msgspec.structs import replace
@@ -84,3 +85,11 @@ async def test_only_the_payee_learns_of_a_later_attempt_also_after_pruning(
             for lie in ({"leg": foreign}, {"leg": foreign, "legs": (foreign,)}, {"index": 9}):
                 assert await ask(lookup, query, **lie) == ReturnStatement(missing="payment")
     assert (await ask(build_lookup(pruned), query)).missing == "ids"
+
+
+async def test_searches_leave_four_fifths_of_the_event_loop_free(cluster, query, monkeypatch):
+    lookup, sleep = build_lookup(cluster.get_replica(0).ledger), AsyncMock()
+    monkeypatch.setattr(returns, "time", Mock(thread_time=itertools.count().__next__))  # 1 s a step
+    monkeypatch.setattr(returns, "asyncio", Mock(sleep=sleep))
+    assert await ask(lookup, query) == ReturnStatement(0, 0)
+    assert {call.args for call in sleep.await_args_list} == {(4,)}
