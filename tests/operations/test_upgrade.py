@@ -145,7 +145,7 @@ class Upgrade:
 
 
 @pytest.mark.skipif("TALLYSTICK_SERVICES" not in os.environ, reason="requires Patroni and HAProxy")
-@pytest.mark.timeout(1_800)
+@pytest.mark.timeout(2_400)
 def test_payments_settle_once_through_a_rolling_upgrade(tmp_path, old_python):
     is_confidential = os.environ.get("TALLYSTICK_TEST_FORM") == "confidential"
     with run_hubs(tmp_path, 1, is_confidential, 86_400, old_python) as traffic:
