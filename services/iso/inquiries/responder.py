@@ -40,6 +40,7 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_id, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import format_amount
+from tallystick.services.db.session_monitor import is_earlier_release_connected
 from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNotice
@@ -292,10 +293,8 @@ class InquiryHandler:
         """
         resolutions, parts = [], await asyncio.to_thread(split_recall, message)
         for recalled, part in zip(recall.payments, parts, strict=True):
-            notice_id = row.key if part is message else sha256(row.key + part.canonical).digest()
             try:
-                part_row = replace(row, key=notice_id)
-                resolutions.append(await self._resolve_recall(part_row, part, recalled))
+                resolutions.append(await self._resolve_recall(row, message, part, recalled))
             except Refused as error:  # the books are not ready
                 resolutions.append(Resolution("PDCR", None, error.detail))
         is_decided = all(resolution.status in FINAL_RECALL_STATUSES for resolution in resolutions)
@@ -311,7 +310,11 @@ class InquiryHandler:
         return replies
 
     async def _resolve_recall(
-        self, row: message_store.MessageRow, message: Message, recalled: RecalledPayment
+        self,
+        row: message_store.MessageRow,
+        message: Message,
+        part: Message,
+        recalled: RecalledPayment,
     ) -> Resolution:
         original = recalled.original
         payment = await self.finder.find(original)
@@ -330,7 +333,7 @@ class InquiryHandler:
             return Resolution("RJCR", "NARR", "This UETR was used for a different payment.")
         if verdict.status == REJECTED:
             return Resolution("CNCL", None, "The payment was not made. No funds were transferred.")
-        return await self._request_return(row, message, key, recalled)
+        return await self._request_return(row, message, part, key, recalled)
 
     async def _cancel_recalled_payments(
         self, payment: FoundPayment, original: Original
@@ -397,7 +400,12 @@ class InquiryHandler:
         return isinstance(content, CustomerTransfer) and content.settlement_method == "COVE"
 
     async def _request_return(
-        self, row: message_store.MessageRow, message: Message, key: bytes, recalled: RecalledPayment
+        self,
+        row: message_store.MessageRow,
+        message: Message,
+        part: Message,
+        key: bytes,
+        recalled: RecalledPayment,
     ) -> Resolution:
         """Ask the payee's bank to return a settled payment, unless it has already returned or
         declined.
@@ -435,9 +443,8 @@ class InquiryHandler:
             )
             if refusal is not None:
                 return Resolution(DECLINED, refusal.code or "NARR", format_refusal_text(refusal))
-            (failure,) = await self.notice_sender.tell(
-                bank, [OutboundNotice(row.key, key, message)]
-            )
+            notice = await self._choose_notice(bank, OutboundNotice(row.key, key, message), part)
+            (failure,) = await self.notice_sender.tell(bank, [notice])
             if (
                 failure
                 and failure.is_final
@@ -448,6 +455,23 @@ class InquiryHandler:
         return Resolution(
             "PDCR", None, "The payment has settled. The payee's bank has been asked to return it."
         )
+
+    async def _choose_notice(
+        self, bank: int, whole: OutboundNotice, part: Message
+    ) -> OutboundNotice:
+        """Return the notice for one payment of a recall. A bank recognizes a repeat only by its id,
+        so the recall stays whole if release 0.4.0 has sent it that way, or still may.
+        """
+        if part is whole.message:
+            return whole
+        read = self.reporter.books.database.read
+        part_id = sha256(whole.notice + part.canonical).digest()
+        is_upgrading = await read(is_earlier_release_connected)
+        keys = [Key(Side.SENT, bank, id_) for id_ in (whole.notice, part_id)]
+        sent_ids = {key.id for key in await read(existing_keys, keys)}
+        if part_id not in sent_ids and (is_upgrading or whole.notice in sent_ids):
+            return whole
+        return OutboundNotice(part_id, whole.about, part)
 
     async def _may_recover(
         self, recall: message_store.MessageRow, bank: int, key: bytes, failure: DeliveryFailure

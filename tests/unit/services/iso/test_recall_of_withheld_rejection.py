@@ -26,5 +26,5 @@ def test_recall_after_the_close_waits_for_the_decision_on_a_hit(status, expected
     finder.decrypt_messages.return_value = [None]
     handler = InquiryHandler(None, finder, AsyncMock(), ledger, None, None, b"")
     original = SimpleNamespace(ids=SimpleNamespace(uetr=UETR), message_name="pacs.008.001.08")
-    recall = handler._resolve_recall(None, None, SimpleNamespace(original=original))
+    recall = handler._resolve_recall(None, None, None, SimpleNamespace(original=original))
     assert (asyncio.run(recall).status, verdicts) == (expected, {})

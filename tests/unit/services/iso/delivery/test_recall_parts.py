@@ -2,7 +2,7 @@
 
 import re
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 from uuid import uuid4
 
 import pytest
@@ -11,6 +11,7 @@ from sqlalchemy import update
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.iso.delivery.inbound_delivery import RECALL_RETRY_MS
 from tallystick.services.iso.delivery.sender import OutboundNotice
+from tallystick.services.iso.inquiries import responder
 from tallystick.services.iso.inquiries.payment_finder import FoundPayment
 from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.messages.data_subjects import referenced_uetrs
@@ -40,6 +41,38 @@ def make_recall(uetrs, separator=""):
     return parse_single_message(text.replace("<Undrlyg>", GROUP).replace(part, parts))
 
 
+async def list_recalled(fake_ledger, birch):
+    for _ in range(2):
+        fake_ledger.now_ms += RECALL_RETRY_MS
+        await birch.index_and_deliver()
+    contents = (parse_single_message(file).content for file in birch.received_files())
+    return sorted(uetr for content in contents for uetr in referenced_uetrs(content))
+
+
+async def pay(fake_ledger, alder, birch, uetr):
+    accounts = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
+    message = parse_single_message(sample_document().replace(UETR, uetr))
+    id_ = derive_message_key(message)
+    outbound = make_outbound_payment(fake_ledger, *accounts, payment=id_, message=message)
+    (root,) = await alder.sender.hand_over(BIRCH, [outbound])
+    fake_ledger.seal(fake_ledger.make_transfer(*accounts, 1250_75, "EUR", id_, payload_root=root))
+    await birch.index_and_deliver()
+    return id_
+
+
+async def store_recall(fake_ledger, alder, recall, ids):
+    account = fake_ledger.get_root_holder(ALDER).account
+    await alder.index()
+    (new,) = encrypt_messages(alder.vault, [recall], {})
+    await alder.database.write(message_store.add_messages, 1, [new], fake_ledger.now_ms)
+    (row,) = (await alder.database.read(message_store.find_messages, [new.key])).values()
+    finder, reporter = AsyncMock(), SimpleNamespace(books=alder.books, bank=ALDER)
+    finder.find.side_effect = [FoundPayment(id_, Verdict("ACSC"), None) for id_ in ids * 2]
+    ledger = SimpleNamespace(before=SimpleNamespace(former_accounts=()))
+    handler = InquiryHandler(alder.vault, finder, reporter, ledger, alder.sender, WRITER, account)
+    return row, handler
+
+
 @pytest.mark.parametrize("separator", ["", "</Undrlyg><Undrlyg>"])
 def test_each_part_has_one_unchanged_payment_its_own_id_and_no_totals(separator):
     recall = make_recall([UETR, str(uuid4())], separator)
@@ -53,42 +86,17 @@ def test_each_part_has_one_unchanged_payment_its_own_id_and_no_totals(separator)
 
 
 async def test_recall_of_two_payments_omits_the_withheld_one(fake_ledger, tmp_path):
-    accounts = fake_ledger.get_root_holder(ALDER), fake_ledger.get_root_holder(BIRCH)
     uetrs, ids = [UETR, str(uuid4())], []
     recall = make_recall(uetrs)
     async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
-
-        async def list_recalled():
-            for _ in range(2):
-                fake_ledger.now_ms += RECALL_RETRY_MS
-                await birch.index_and_deliver()
-            contents = (parse_single_message(file).content for file in birch.received_files())
-            return sorted(uetr for content in contents for uetr in referenced_uetrs(content))
-
         for uetr in uetrs:
-            message = parse_single_message(sample_document().replace(UETR, uetr))
-            ids.append(id_ := derive_message_key(message))
-            outbound = make_outbound_payment(fake_ledger, *accounts, payment=id_, message=message)
-            (root,) = await alder.sender.hand_over(BIRCH, [outbound])
-            fake_ledger.seal(
-                fake_ledger.make_transfer(*accounts, 1250_75, "EUR", id_, payload_root=root)
-            )
-            await birch.index_and_deliver()
+            ids.append(await pay(fake_ledger, alder, birch, uetr))
             birch.holds_back_hits = True
             birch.start()
-        await alder.index()
-        (new,) = encrypt_messages(alder.vault, [recall], {})
-        await alder.database.write(message_store.add_messages, 1, [new], fake_ledger.now_ms)
-        (row,) = (await alder.database.read(message_store.find_messages, [new.key])).values()
-        finder, reporter = AsyncMock(), SimpleNamespace(books=alder.books, bank=ALDER)
-        finder.find.side_effect = [FoundPayment(id_, Verdict("ACSC"), None) for id_ in ids * 2]
-        ledger = SimpleNamespace(before=SimpleNamespace(former_accounts=()))
-        handler = InquiryHandler(
-            alder.vault, finder, reporter, ledger, alder.sender, WRITER, accounts[0].account
-        )
+        row, handler = await store_recall(fake_ledger, alder, recall, ids)
         replies = (await handler.answer([(row, recall)] * 2)).interim
         assert [b"RJCR" in reply.content for reply in replies] == [False] * 4
-        assert await list_recalled() == [UETR]
+        assert await list_recalled(fake_ledger, birch) == [UETR]
 
         # An earlier release sends the whole message.
         assert await alder.sender.tell(BIRCH, [OutboundNotice(b"\7" * 32, ids[0], recall)]) == [
@@ -96,8 +104,31 @@ async def test_recall_of_two_payments_omits_the_withheld_one(fake_ledger, tmp_pa
         ]
         unrelated = OutboundNotice(b"\6" * 32, ids[0], make_recall([uetrs[1]] * 2))
         assert (await alder.sender.tell(BIRCH, [unrelated]))[0].code == "FF01"
-        assert await list_recalled() == [UETR] * 2
+        assert await list_recalled(fake_ledger, birch) == [UETR] * 2
 
         clear = update(REQUESTS).values(is_clear=True)
         await birch.database.write(lambda connection: connection.execute(clear).rowcount)
-        assert await list_recalled() == sorted([UETR, *uetrs])
+        assert await list_recalled(fake_ledger, birch) == sorted([UETR, *uetrs])
+
+
+@pytest.mark.parametrize(
+    ("steps", "count"),
+    [("previous upgraded", 1), ("mixed previous upgraded", 1), ("upgraded mixed", 2)],
+)
+async def test_recall_keeps_its_ids_during_an_upgrade(
+    fake_ledger, tmp_path, monkeypatch, steps, count
+):
+    recall = make_recall(uetrs := [UETR, str(uuid4())])
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        ids = [await pay(fake_ledger, alder, birch, uetr) for uetr in uetrs]
+        row, handler = await store_recall(fake_ledger, alder, recall, ids)
+        for step in steps.split():
+            is_connected = Mock(return_value=step == "mixed")
+            monkeypatch.setattr(responder, "is_earlier_release_connected", is_connected)
+            if step == "previous":
+                for id_ in ids:
+                    await alder.sender.tell(BIRCH, [OutboundNotice(row.key, id_, recall)])
+            else:
+                replies = (await handler.answer([(row, recall)])).interim
+        assert await list_recalled(fake_ledger, birch) == sorted(uetrs[:count])
+        assert [b"RJCR" in reply.content for reply in replies] == [False, count == 1]
