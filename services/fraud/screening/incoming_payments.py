@@ -62,7 +62,8 @@ _IS_INBOUND: Final = REQUESTS.c.commitment.is_not(None)
 _AWAITS_MONEY: Final = REQUESTS.c.is_clear.is_(False) & REQUESTS.c.position.is_(None)
 _IS_UNSCREENED: Final = REQUESTS.c.is_screened.is_(False) & _IS_INBOUND
 _HAS_WORK: Final = select(exists().where(_IS_UNSCREENED) | exists().where(_AWAITS_MONEY))
-_PAGE_KEYS: Final = select(REQUESTS.c.key).filter_by(bank=bindparam("owner")).limit(PAGE_SIZE)
+_HAS_BANK: Final = REQUESTS.c.bank.in_(bindparam("banks"))
+_PAGE_KEYS: Final = select(REQUESTS.c.key).where(_HAS_BANK).limit(PAGE_SIZE)
 _UNSCREENED_KEYS: Final = _PAGE_KEYS.where(_IS_UNSCREENED)
 _HAS_KEY: Final = REQUESTS.c.key.in_(bindparam("keys", expanding=True))
 _LOCK_KEYS: Final = select(REQUESTS.c.key).where(_HAS_KEY).with_for_update()
@@ -124,7 +125,8 @@ class IncomingScreening:
         """Return the requests that are unscreened, or that match and whose money has arrived, with
         the hits on their accounts and their parties.
         """
-        connection, vault, owner = snapshot.connection, self._screener.vault, {"owner": bank}
+        connection, vault = snapshot.connection, self._screener.vault
+        owner = {"banks": screening_requests.encode_banks(bank)}
         keys = set(connection.scalars(_UNSCREENED_KEYS, owner))
         if paid_keys := connection.scalars(
             _select_paid_keys(snapshot.tables.payments), owner
@@ -167,7 +169,7 @@ class IncomingScreening:
             for request in requests
         }
         for key, credit in credits_by_key.items():
-            statement = update(REQUESTS).filter_by(key=key)
+            statement = update(REQUESTS).filter_by(key=key).values(bank=requests[0].bank)
             statement = statement.values(position=credit.position, until_ms=FOREVER_MS)
             if change_rows(connection, Topic.SCREENED, statement):  # unless it has been delivered
                 payer, _ = split_request_key(key)

@@ -39,6 +39,10 @@ DOCUMENT_PREFIX: Final = "ID "
 """Marks a party's identifier as a passport, tax or registration number."""
 LOST_NAMES: Final = ScreenedParty("", "lost names")
 """Stands for the parties of a returned payment whose message the gateway does not have."""
+_NO_KEY: Final = b"\xff" * ID_BYTES
+"""Ends the `people` of a request with `LOST_NAMES`. Release 0.4.0 does not know that marker, but
+never clears an outgoing payment that names a person without a key.
+"""
 _INBOUND: Final = b"i"
 _PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
 _BY_KEYS: Final = select(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
@@ -76,6 +80,11 @@ class ScreeningRequest(NamedTuple):
     is_readable: bool = True
     """False if a data subject's key is gone, so that `parties` is empty."""
 
+    @property
+    def has_lost_names(self) -> bool:
+        """Whether a party stands for names that the gateway does not have."""
+        return any(party.role == LOST_NAMES.role for party in self.parties)
+
 
 def outgoing_request_key(payer: bytes, payment_id: bytes) -> bytes:
     """Return the key of the request for a payment that is about to be submitted."""
@@ -109,6 +118,11 @@ def split_request_key(key: bytes) -> tuple[bytes, bytes]:
     return key[:20], key[20:52]
 
 
+def encode_banks(*banks: int) -> list[int]:
+    """Return the values that these banks' requests can have in the `bank` column."""
+    return [*banks, *(~bank for bank in banks)]
+
+
 def add_requests(
     connection: Connection, vault: Vault, requests: Sequence[ScreeningRequest]
 ) -> list[bytes]:
@@ -137,11 +151,12 @@ def add_requests(
     rows = [
         {
             "key": request.key,
-            "bank": request.bank,
+            "bank": ~request.bank if request.has_lost_names else request.bank,
             "account": request.account,
             "position": request.position,
             "until_ms": request.until_ms,
-            "people": b"".join(request.people),
+            "people": b"".join(request.people)
+            + (_NO_KEY if LOST_NAMES in request.parties else b""),
             "sealed": ciphertext,
             "is_screened": False,
             "commitment": request.commitment,
@@ -184,8 +199,8 @@ def list_unscreened_requests(
     """Return requests of `banks` that await screening, outgoing payments first. Incoming payments
     are included only for `incoming_banks`.
     """
-    parameters = {"banks": list(banks), "incoming_banks": list(incoming_banks), "count": limit}
-    return _read_requests(connection, vault, _UNSCREENED, **parameters)
+    parameters = {"banks": encode_banks(*banks), "incoming_banks": encode_banks(*incoming_banks)}
+    return _read_requests(connection, vault, _UNSCREENED, count=limit, **parameters)
 
 
 def find_unscreened_keys(connection: Connection, keys: Iterable[bytes]) -> set[bytes]:
@@ -261,7 +276,7 @@ def _read_requests(
     people = [
         tuple(
             PersonId(row.people[offset : offset + ID_BYTES])
-            for offset in range(0, len(row.people), ID_BYTES)
+            for offset in range(0, len(row.people.removesuffix(_NO_KEY)), ID_BYTES)
         )
         for row in rows
     ]
@@ -272,7 +287,7 @@ def _read_requests(
     return [
         ScreeningRequest(
             key=row.key,
-            bank=row.bank,
+            bank=max(row.bank, ~row.bank),
             account=row.account,
             position=row.position,
             until_ms=row.until_ms,

@@ -6,11 +6,13 @@ from uuid import uuid4
 
 import msgspec
 import pytest
+from sqlalchemy import select
 
 from tallystick.hub.builders import build_iban
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.books.compliance.cases.customer_freezes import freeze_customer
 from tallystick.services.books.compliance.cases.freezes import FREEZE_FLAGS
+from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.freeze_watch import FreezeWatch
 from tallystick.services.iso.store import interbank_store
@@ -118,6 +120,22 @@ def test_return_needs_officers_only_if_its_original_had_a_message_that_is_lost(g
     gateway.bank.decide(f"Payment {uetr}", "clear_hit")
     gateway.work()
     assert gateway.is_delivered(returned)
+
+
+def test_previous_release_finds_a_return_with_lost_names_only_once_it_is_stopped(gateway):
+    returned = announce_return(gateway, str(uuid4()))
+    query = select(REQUESTS.c.key).filter_by(bank=ALDER, commitment=returned.message.root)
+
+    def is_found():
+        return gateway.run(gateway.database.read(lambda connection: connection.scalar(query)))
+
+    assert not is_found()
+    gateway.screen()
+    assert not is_found()
+    gateway.scenario.seal("received", returned.raw)
+    gateway.work(2)
+    assert not gateway.is_delivered(returned)
+    assert is_found()
 
 
 def test_hit_shows_every_role_of_its_party(gateway):

@@ -6,7 +6,7 @@ from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
-from sqlalchemy import insert
+from sqlalchemy import insert, select
 
 from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -21,7 +21,7 @@ from tallystick.services.books.compliance.screening.hits import ScreenedParty
 from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
 from tallystick.services.books.compliance.screening.records import _list_retention_records
 from tallystick.services.books.compliance.screening.stopped_payments import find_ordered_returns
-from tallystick.services.books.compliance.screening.tables import BLOCKED
+from tallystick.services.books.compliance.screening.tables import BLOCKED, REQUESTS
 from tallystick.services.books.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
@@ -29,6 +29,7 @@ from tallystick.services.books.database.store.customer_payments import (
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.decision import ScreeningResult
 from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.dialects import DATABASES
@@ -116,6 +117,20 @@ def test_gateway_payment_is_clear_only_with_the_names_in_its_message(gateway):
     assert is_hit(gateway, id_) is None
     store_name(gateway, id_, "Marta Quill")
     assert is_hit(gateway, id_) is False
+
+
+def test_previous_release_cannot_read_an_outgoing_request_with_lost_names(gateway):
+    for others in (), (requests.LOST_NAMES,):
+        store_name(gateway, id_ := new_id(), "Marta Quill", *others)
+        key = requests.outgoing_request_key(gateway.account.account, id_)
+        query = select(REQUESTS).filter_by(key=key)
+        row = write(gateway, lambda connection, query: connection.execute(query).one(), query)
+        record = split_subject_ids(row.people), row.sealed, f"screening request {key.hex()}"
+        assert (gateway.vault.decrypt_many([record]) == [None]) is bool(others)
+        (request,) = write(gateway, requests.load_requests, gateway.vault, [key])
+        assert (request.bank, request.parties[0].name) == (ALDER, "Marta Quill")
+        gateway.screen()
+        assert not write(gateway, requests.find_unscreened_keys, [key])
 
 
 def test_queued_payment_without_names_is_paused_until_they_are_clear(gateway):
