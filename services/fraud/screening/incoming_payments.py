@@ -288,7 +288,8 @@ def _add_credit(finding: Finding, credit: _Credit, payer: bytes) -> Finding:
 def _discard_results(connection: Connection, bank: int, lists_digest: bytes) -> None:
     """Have the bank's undelivered messages screened again, unless they were against these lists."""
     is_outdated = REQUESTS.c.is_clear.is_not(None), REQUESTS.c.lists != lists_digest
-    statement = update(REQUESTS).filter_by(bank=bank).where(*is_outdated)
+    has_bank = REQUESTS.c.bank.in_(screening_requests.encode_banks(bank))
+    statement = update(REQUESTS).where(has_bank, *is_outdated)
     change_rows(connection, Topic.SCREENED, statement.values(is_screened=False))
 
 

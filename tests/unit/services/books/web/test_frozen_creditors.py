@@ -138,6 +138,17 @@ def test_previous_release_finds_a_return_with_lost_names_only_once_it_is_stopped
     assert is_found()
 
 
+def test_new_list_applies_to_an_announced_return_with_lost_names(gateway):
+    returned = announce_return(gateway, str(uuid4()))
+    query = select(REQUESTS.c.lists).filter_by(commitment=returned.message.root)
+    digests = set()
+    for name in ("Oskel Varnik", "Dorota Velsk"):
+        gateway.bank.import_name(name)
+        gateway.screen()
+        digests.add(gateway.run(gateway.database.read(lambda connection: connection.scalar(query))))
+    assert len(digests) == 2
+
+
 def test_hit_shows_every_role_of_its_party(gateway):
     name = "Oskel Varnik"
     gateway.bank.import_name(name)
