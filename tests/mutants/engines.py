@@ -31,7 +31,7 @@ from tallystick.contracts import authorization, check_block, state_machine
 from tallystick.network.wire.ids import Height, NodeId, View
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.ledger import ledger, schema
-from tallystick.node.core.mempool import pool
+from tallystick.node.core.mempool import prechecks
 from tallystick.node.core.mempool.resending import ResendCoverage
 from tallystick.node.core.proposals import censorship_detection
 from tallystick.node.core.replica import Replica
@@ -467,7 +467,7 @@ def forged_copies_take_banks_turn(patch: pytest.MonkeyPatch) -> None:
     """Give copies signed with a stranger's key the bank's turn, so that they displace the real
     payment in every block (P28).
     """
-    patch.setattr(pool, "UNKNOWN_BANK", -2)
+    patch.setattr(prechecks, "meets_threshold", lambda *_: True)
 
 
 @mutant(make_test_killer(test_state_machine.test_signature_count_must_equal_threshold))

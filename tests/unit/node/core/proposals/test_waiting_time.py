@@ -78,7 +78,7 @@ def test_full_and_fair_blocks_excuse_the_wait_only_at_pace(share, work, rate_min
 def test_later_payments_excuse_only_a_limited_wait():
     for block in ({BANK: BLOCK_SIZE}, dict.fromkeys(range(BLOCK_SIZE), 1)):
         assert count_rounds(block, rate=6, announced_in=2) is None
-        assert count_rounds(block, rate=6, announced_in=3) <= 2 * LATE_ROUNDS_MAX
+        assert count_rounds(block, rate=6, announced_in=3) in range(2 * LATE_ROUNDS_MAX + 1)
 
 
 def test_stretched_round_counts_as_two():
