@@ -20,6 +20,8 @@ them.
 LOW_PRIORITY = ("nice", "-n", "10")
 IDLE_PRIORITY = ("chrt", "--idle", "0", *LOW_PRIORITY)
 """Linux treats a core with only such processes as free, so a server that wakes gets it first."""
+BACKGROUND_TIMEOUT_S = 1_800
+"""A test's timeout counts elapsed time, and at low priority it can get a twentieth of a core."""
 SLOTS = 4
 """Tests with servers wait about half of the time. More slots would make their timeouts expire."""
 LONG_SLOTS = 3
@@ -147,7 +149,8 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, is_long: bool) -> 
     def build_stages(names: Iterable[str], launcher: Sequence[str] = ()) -> tuple[Stage, ...]:
         stages = []
         for name in names:
-            arguments = (*files[name], *pytest_args)
+            timeout = [f"--timeout={BACKGROUND_TIMEOUT_S}"] if name in BACKGROUND_STAGES else []
+            arguments = (*files[name], *timeout, *pytest_args)
             if name not in CI_FORMS:
                 stages.append(build_pytest_stage(name, selection, *arguments, launcher=launcher))
                 continue
