@@ -33,7 +33,7 @@ FULL_COVERAGE_OFFSET = 10
     ("engine", "numbers"),
     [
         ("raft", (FULL_COVERAGE_OFFSET,)),
-        pytest.param("pbft", (0, 4, 13, 14, 23), marks=pytest.mark.long),
+        pytest.param("pbft", (0, 2, 4, 13, 14, 23), marks=pytest.mark.long),
         pytest.param("raft", (0, 14, 20, 27), marks=pytest.mark.long),
     ],
 )
