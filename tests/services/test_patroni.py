@@ -7,6 +7,7 @@ import os
 import signal
 import socket
 import ssl
+import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -96,7 +97,7 @@ async def test_books_survive_database_server_crashes(
             patroni.crash_machine, "replica", patroni_cluster.kept
         )  # the last replica
         await wait_for_progress(bank, workload_task)
-        await asyncio.to_thread(patroni.start, patroni_cluster.kept)
+        await asyncio.to_thread(restart_beside_zombie, patroni_cluster)
         await asyncio.to_thread(patroni.crash_machine, patroni.ETCD, patroni_cluster.kept)
         await wait_for_progress(bank, workload_task)
         bank.stopping = True
@@ -153,6 +154,14 @@ def crash_primary_ahead_of_replicas(cluster: PatroniCluster) -> None:
     for pid in receiver_pids:
         os.kill(pid, signal.SIGTERM)  # it exits before reading its buffered data
         os.kill(pid, signal.SIGCONT)
+
+
+def restart_beside_zombie(cluster: PatroniCluster) -> None:
+    """Start the crashed machines as if no process had reaped their killed servers."""
+    with subprocess.Popen(["true"]) as zombie:
+        for name in set(patroni.MACHINES) - dict(cluster.kept.iter_processes()).keys():
+            (cluster.kept.folder / name / "postmaster.pid").write_text(f"{zombie.pid}\n")
+        patroni.start(cluster.kept)
 
 
 async def wait_for_progress(bank: Bank, workload_task: asyncio.Task[None]) -> None:
