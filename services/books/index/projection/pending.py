@@ -32,6 +32,21 @@ class PartyRow(Struct, gc=False):
     ended: int | None = None
 
 
+class BodyRow(Struct, gc=False):
+    """The signed bytes of a pending payment."""
+
+    digest: bytes
+    body: bytes
+
+
+class MismatchRow(Struct, gc=False):
+    """A side of a deal whose terms differed from the other side's."""
+
+    deal: bytes
+    position: int
+    body: bytes
+
+
 @dataclass(slots=True)
 class PendingRows:
     """The changes to pending payments in one batch of blocks."""
@@ -41,9 +56,9 @@ class PendingRows:
     began_ms: dict[bytes, int] = field(default_factory=dict)
     """The block time at which each of them became pending."""
     waits: list[Row] = field(default_factory=list)
-    bodies: list[tuple[bytes, bytes]] = field(default_factory=list)
+    bodies: list[BodyRow] = field(default_factory=list)
     parties: list[PartyRow] = field(default_factory=list)
-    mismatches: list[tuple[bytes, int, bytes]] = field(default_factory=list)
+    mismatches: list[MismatchRow] = field(default_factory=list)
     decisions: list[tuple[bytes, int]] = field(default_factory=list)
     """(payment digest, position) of each settled `Decide` or `Resolve`."""
     ends: list[tuple[bytes, int]] = field(default_factory=list)
@@ -61,7 +76,7 @@ class PendingRows:
     ) -> None:
         """Record that a payment became pending. Only the payer's side may know of a queued one."""
         self.transactions[digest] = transaction
-        self.bodies.append((digest, body))
+        self.bodies.append(BodyRow(digest, body))
         if state is not PendingState.REVIEW:
             parties = all_parties(transaction)[: 1 if state is PendingState.QUEUED else None]
             request = get_payment_reference(transaction) or None
@@ -72,7 +87,7 @@ class PendingRows:
 
     def add_mismatch(self, position: int, side: Instruction, body: bytes) -> None:
         """Record a side of a deal that was rejected because its terms differed."""
-        self.mismatches.append((deal_key(side), position, body))
+        self.mismatches.append(MismatchRow(deal_key(side), position, body))
 
 
 def load_pending_payments(
@@ -114,9 +129,9 @@ def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows
     for party in rows.parties:
         party.bank = bank_by_account[party.account]
     insert_rows(connection, tables.waits, rows.waits)
-    insert_rows(connection, tables.pending.bodies, rows.bodies)
+    insert_structs(connection, tables.pending.bodies, rows.bodies)
     insert_structs(connection, tables.pending.parties, rows.parties)
-    insert_rows(connection, tables.pending.mismatches, rows.mismatches)
+    insert_structs(connection, tables.pending.mismatches, rows.mismatches)
     write_pauses(connection, tables, rows.pauses)
     waits = tables.waits
     position_param = bindparam("its_place", type_=Number)
