@@ -23,6 +23,7 @@ DIALECT_TESTS = tuple(
         "books/web/test_approvals.py",
         "db/",
         "fraud/screening/test_screener.py",
+        "fraud/test_customer_scores.py::test_late_messages_raise_the_alerts_of_a_backtest",
         "fraud/test_hub_customers.py",
         "fraud/test_instances.py",
         "fraud/test_stream_scorer.py",
