@@ -163,7 +163,7 @@ def start(
             if not _postgres_pids(folder / name):
                 # PostgreSQL respects a killed server's lock while any process has the id in it.
                 (folder / f".s.PGSQL.{port + index}.lock").unlink(missing_ok=True)
-                # Patroni takes a zombie for a running server, and waits for ever for it to stop.
+                # Patroni takes a zombie for a running server, and then never restarts it.
                 (folder / name / "postmaster.pid").unlink(missing_ok=True)
             layout = MachineLayout(
                 name,
