@@ -1,4 +1,7 @@
-"""The scenes of level 9, at which no one member of staff moves or frees the bank's money."""
+"""The scenes of level 9, at which no one member of staff moves or frees the bank's money.
+
+These scenes are frozen with their level. Put new tests in `tests/unit/contracts`.
+"""
 
 from typing import Any
 

@@ -11,8 +11,10 @@ from tallystick.contracts import (
     banks,
     block_end,
     blocked_amounts,
+    customers,
     execution_cost,
     expiry_index,
+    second_approvals,
     work_meter,
 )
 from tallystick.contracts.aml.evaluation import AML_EVALUATORS
@@ -40,6 +42,7 @@ LEVEL_DIGESTS = {
     6: "304846890bbe029902f5739a9222b2a8636df4a85cb68058bb559a3ad6e25350",
     7: "901babcc1fe4094071c4015f8fc9da7a4e4a6214f0821a3146f808baaf974fe3",
     8: "eccdfb7d0eed41fec47cfa9202bb3b9f7c9dddfa1ca92f44836dc08af2d83237",
+    9: "54a4270eb04312e6457f50eb52249dbe9e22544c8288df4f9c098d292a92a699",
 }
 """Digests of the released protocol levels. These must never change."""
 LEVEL_7_CONSTANTS = {
@@ -101,6 +104,10 @@ LEVEL_8_CONSTANTS = {
         "WORK_BLOCKABLE": 6,
     },
     governance_records: {"NOTICE_MS": 7 * 86_400_000},
+}
+LEVEL_9_CONSTANTS = {
+    customers: {"WORK_ROLE_HOLDERS": 20},
+    second_approvals: {"APPROVAL_MS": 86_400_000, "OPEN_APPROVALS_MAX": 64, "WORK_REVIEWER": 6},
 }
 UNCOVERED_REASONS = {RejectReason.TOO_MANY_BANKS.number, RejectReason.TOO_MANY_COUNTERS.number}
 """These need too long a history. `tests/unit/contracts` covers them."""
@@ -263,10 +270,18 @@ def test_level_7_keeps_its_costs_and_field_limits() -> None:
     assert_field_limit(bank_change, "name", "n" * 64, "n" * 65)
 
 
+def test_level_9_keeps_its_costs_and_field_limits() -> None:
+    signers, unlink = (last_of_each_kind(9)[kind] for kind in (29, 30))
+    assert [work_of(signers), work_of(unlink)] == [16, 46]
+    keys = tuple(bytes(32) + bytes([number]) for number in range(9))
+    assert_field_limit(signers, "keys", keys[:8], keys)
+
+
 @pytest.mark.parametrize(
-    ("module", "constants"), [*LEVEL_7_CONSTANTS.items(), *LEVEL_8_CONSTANTS.items()]
+    ("module", "constants"),
+    [*LEVEL_7_CONSTANTS.items(), *LEVEL_8_CONSTANTS.items(), *LEVEL_9_CONSTANTS.items()],
 )
-def test_levels_7_and_8_keep_their_budgets_and_limits(module, constants) -> None:
+def test_levels_keep_their_budgets_and_limits(module, constants) -> None:
     assert {name: getattr(module, name) for name in constants} == constants
 
 
