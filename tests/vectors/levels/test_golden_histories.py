@@ -273,8 +273,8 @@ def test_level_7_keeps_its_costs_and_field_limits() -> None:
 def test_level_9_keeps_its_costs_and_field_limits() -> None:
     signers, unlink = (last_of_each_kind(9)[kind] for kind in (29, 30))
     assert [work_of(signers), work_of(unlink)] == [16, 46]
-    keys = tuple(bytes(32) + bytes([number]) for number in range(9))
-    assert_field_limit(signers, "keys", keys[:8], keys)
+    keys = tuple(bytes(32) + bytes([number]) for number in range(11))
+    assert_field_limit(signers, "keys", keys[:10], keys)
 
 
 @pytest.mark.parametrize(
