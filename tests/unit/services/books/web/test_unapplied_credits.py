@@ -181,7 +181,7 @@ def test_message_is_not_delivered_after_a_release_for_crediting_by_hand(gateway,
         gateway.work()
     assert not gateway.is_delivered(payment)
     assert not gateway.run(
-        gateway.database.read(interbank_store.lock_states, [payment.message.key])
+        gateway.database.write(interbank_store.lock_states, [payment.message.key])
     )
 
 
