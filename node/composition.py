@@ -32,7 +32,7 @@ from tallystick.node.api.state_metrics import (
     register_peer_metrics,
     register_state_metrics,
 )
-from tallystick.node.api.visibility import restrict_block_access
+from tallystick.node.api.visibility import allow_bank_grant, restrict_block_access
 from tallystick.node.components import (
     build_id_keeper,
     build_pruning_components,
@@ -363,7 +363,7 @@ class _SharedComponents:
         gate = self.credentials.create_access_control(config.metrics_open_on_loopback)
         return {
             "gate": gate.with_permission_hook(
-                lambda principal: restrict_block_access(self.network.voters, principal)
+                lambda caller: restrict_block_access(self.network.voters, allow_bank_grant(caller))
             ),
             "credentials": self.credentials,
             "machine": self.health.list_problems,

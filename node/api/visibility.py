@@ -62,6 +62,13 @@ def restrict_block_access(voters: Iterable[MemberEntry], principal: Principal) -
     return replace(principal, scopes=principal.scopes - {Scope.READ_BLOCKS})
 
 
+def allow_bank_grant(principal: Principal) -> Principal:
+    """Let a hosted bank's customer read those of its token's accounts that are at that bank."""
+    if not principal.has_bank_grant:
+        return principal
+    return replace(principal, scopes=principal.scopes | {Scope.READ_ACCOUNTS})
+
+
 def is_bank_or_supervisor(principal: Principal, bank: int) -> bool:
     """Return whether the principal may read a bank's confidential data."""
     scopes = principal.scopes
@@ -192,9 +199,10 @@ def may_see_attestations(principal: Principal) -> bool:
     transactions.
 
     This requires `read:all` or a token bound to accounts. It is not enough for the caller's bank to
-    host the attesting service's account.
+    host the attesting service's account, or to have issued such a token.
     """
-    return Scope.READ_ALL in principal.scopes or principal.is_customer
+    is_bound = principal.is_customer and not principal.has_bank_grant
+    return Scope.READ_ALL in principal.scopes or is_bound
 
 
 def may_see_findings(reader: Ledger, principal: Principal, receipt: Receipt) -> bool:
@@ -218,6 +226,7 @@ def _owns_account(principal: Principal, account: AccountId, record: AccountView 
     """Return whether the account belongs to the caller. A customer owns the accounts listed in
     their access token, and a bank owns all accounts that it hosts.
     """
+    is_hosted = record is not None and record.participant == principal.participant is not None
     if principal.is_customer:
-        return account in principal.accounts
-    return record is not None and record.participant == principal.participant is not None
+        return account in principal.accounts and (is_hosted or not principal.has_bank_grant)
+    return is_hosted

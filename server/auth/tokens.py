@@ -96,6 +96,10 @@ class Principal:
     """The provider's permissions when the token was verified, as `ProviderPermissions.text`."""
     is_fallback: bool = False
     """Whether the principal's bank uses this node only in place of its usual one."""
+    has_bank_grant: bool = False
+    """Whether `accounts` come from a provider that may read only `participant`'s accounts. The
+    principal lacks `READ_ACCOUNTS` unless a server that checks each account's bank adds it.
+    """
 
     @property
     def is_customer(self) -> bool:
@@ -417,8 +421,10 @@ def _restrict_to_provider(principal: Principal, issuer: KnownIssuer, issuer_url:
     if issuer.permissions.is_fallback and Scope.READ_ALL in scopes and not principal.accounts:
         scopes |= {Scope.READ_BLOCKS, Scope.READ_OWN}  # the part that a books service needs
     scopes &= issuer.permissions.scopes
+    has_bank_grant = False
     if principal.accounts and Scope.READ_ACCOUNTS not in scopes:
         scopes -= {Scope.READ_OWN, Scope.READ_ALL}
+        has_bank_grant = bank is not None and Scope.READ_OWN in issuer.permissions.scopes
     _, _, subject = principal.name.partition(":")
     return replace(
         principal,
@@ -428,6 +434,7 @@ def _restrict_to_provider(principal: Principal, issuer: KnownIssuer, issuer_url:
         issuer=issuer_url,
         provider_permissions=issuer.permissions.text,
         is_fallback=issuer.permissions.is_fallback,
+        has_bank_grant=has_bank_grant,
     )
 
 

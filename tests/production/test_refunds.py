@@ -29,7 +29,9 @@ def test_refunds_and_return_never_exceed_the_payment(production, monkeypatch):
 
     for order in orders:
         payee.hub.wait_for_incoming(order)
-    token = payee.party.token(payee.name)
+    holder = "--subject", "bakery", "--participant", payee.name, "--account", account
+    scopes = "--scope=submit", "--scope=read:accounts"
+    token = payee.run("network", "token", ".", *holder, *scopes).strip()
     with BlockingWallet.connect(payee.folder, signer, account, token) as wallet:
         entries = {entry.id: entry for entry in wallet.history()}
         returned, refunded = (entries[derive_payment_id("pacs.008", o.uetr)] for o in orders)

@@ -235,7 +235,16 @@ async def test_account_bound_token_gets_no_bank_wide_read_access(
     await refresh_keys(store)
     assert store.tokens is not None
     customer_token = make_token(issuer, scope="submit read:own read:accounts", accounts=["ab" * 20])
-    assert store.tokens.authenticate(customer_token).scopes == {Scope.SUBMIT}
+    customer = store.tokens.authenticate(customer_token)
+    assert (customer.scopes, customer.has_bank_grant) == ({Scope.SUBMIT}, True)
+    assert not store.tokens.authenticate(make_token(issuer)).has_bank_grant
+
+
+async def test_provider_that_may_not_read_grants_no_accounts(issuer, tmp_path):
+    store = make_credential_store(tmp_path, issuer.entry().replace('"read:own"', '"gateway"'))
+    await refresh_keys(store)
+    token = make_token(issuer, scope="submit read:accounts", accounts=["ab" * 20])
+    assert not store.tokens.authenticate(token).has_bank_grant
 
 
 async def test_custom_scope_claims_and_audience_are_supported(
