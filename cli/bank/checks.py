@@ -242,7 +242,8 @@ class BankChecks:
             except Refused as error:
                 return warning_finding(name, f"It cannot be paid: {error.detail}.", remedy)
             if problem := await _probe_gateway(descriptor):
-                return warning_finding(name, problem, "Contact that bank.")
+                advice = f"Contact that bank. If it has a new bank file, run: {self._setup}"
+                return warning_finding(name, problem, advice)
             return ok_finding(name, f"Its gateway is ready at {descriptor.url}.")
 
         files = self._folder.bank_files.glob("*.json")  # a descriptor outlives its bank file
