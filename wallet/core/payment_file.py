@@ -10,6 +10,7 @@ amounts and times.
 """
 
 import re
+from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias, TypeVar
@@ -68,6 +69,10 @@ French forms.
 
 _STRUCK_OUT_MESSAGE: Final = (
     "struck out: delete the row, or remove the strikethrough if it should be paid"
+)
+_CONDITIONAL_STRIKE_MESSAGE: Final = (
+    "a conditional format can strike out this row or others, and its condition is not evaluated: "
+    "delete the cancelled rows and the rule, or delete those rows and save the sheet as CSV"
 )
 _FORMAT_AS_TEXT_HINT: Final = "format the column as text and enter it again"
 
@@ -210,11 +215,23 @@ def _parse_table(
     errors = find_header_errors(header, rows_above, ignored_columns) + find_hidden_cell_errors(
         header, rows
     )
+    if row_number := _find_conditionally_struck_row(table, rows):
+        errors.append(LineError(row_number, "", 0, _CONDITIONAL_STRIKE_MESSAGE))
     if errors:
         return PaymentFile((), tuple(errors), header.names)
     lines = _parse_rows(table, header, rows, errors, context)
     remarks = [] if rows else ["there are no payments below the header row"]
     return PaymentFile(tuple(lines), tuple(errors), header.names, tuple(remarks))
+
+
+def _find_conditionally_struck_row(table: Table, rows: Sequence[Row]) -> int | None:
+    """Return the number of one of `rows` that a conditional format can strike through, or None."""
+    row_numbers = sorted(row.number for row in rows)
+    for struck_range in table.iter_conditionally_struck_ranges():
+        index = bisect_left(row_numbers, struck_range.start)
+        if index < len(row_numbers) and row_numbers[index] in struck_range:
+            return row_numbers[index]
+    return None
 
 
 def _parse_rows(

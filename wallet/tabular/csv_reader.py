@@ -55,6 +55,10 @@ class TextTable:
         """Whether the separator is a comma, which makes a decimal comma unlikely."""
         return self.separator == ","
 
+    def iter_conditionally_struck_ranges(self) -> Iterator[range]:
+        """Yield nothing, because a text file has no formatting."""
+        return iter(())
+
     def rows(self, one_line: frozenset[int] = frozenset()) -> Iterator[Row]:
         """Yield the non-blank rows of the text file in order.
 

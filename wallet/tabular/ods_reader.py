@@ -13,6 +13,7 @@ from decimal import ROUND_HALF_UP, Decimal, InvalidOperation
 from typing import Final
 from zipfile import ZipFile
 
+from tallystick.wallet.tabular.conditional_formats import parse_row_ranges
 from tallystick.wallet.tabular.number_formats import DisplayedNumber
 from tallystick.wallet.tabular.rows import Kind, Number, Row
 from tallystick.wallet.tabular.xlsx_reader import COLUMNS_MAX
@@ -56,6 +57,9 @@ class _Style:
     struck: bool | None = None
     """Whether text is struck through, or None to inherit from the parent style."""
     is_shown: bool = True
+    display_name: str = ""
+    conditional_styles: set[str] = field(default_factory=set)
+    """The styles that replace this one if a condition holds (`style:map`)."""
 
 
 @dataclass(slots=True)
@@ -97,9 +101,12 @@ class _SheetHandler:
             self._ignored_depth += 1
         elif name in ("style", "default-style"):
             self._style = _Style(attributes.get("parent-style-name", ""))
+            self._style.display_name = attributes.get("display-name", "")
             self.styles[attributes.get("family", ""), attributes.get("name", "")] = self._style
         elif name == "text-properties" and "text-line-through-style" in attributes:
             self._style.struck = attributes["text-line-through-style"] != "none"
+        elif name == "map":
+            self._style.conditional_styles.add(attributes.get("apply-style-name", ""))
         elif name == "table-properties" and attributes.get("display") == "false":
             self._style.is_shown = False
         elif name == "table":
@@ -213,6 +220,49 @@ class _SheetHandler:
         return False
 
 
+class _RuleHandler(_SheetHandler):
+    """Collects the rows that a conditional format can strike through, instead of their contents.
+
+    The standard puts a rule in the cell's style. LibreOffice's extension (`calcext`) lists rules
+    after the rows, and refers to styles by their display names.
+    """
+
+    def __init__(self, sheet_index: int, styles: dict[_StyleKey, _Style]) -> None:
+        super().__init__(sheet_index, styles)
+        self.struck_ranges: list[range] = []
+        self.struck_styles = {
+            alias
+            for (family, name), style in styles.items()
+            if family == _CELL_FAMILY and self._has_strikethrough_style(family, name)
+            for alias in (name, style.display_name or name)
+        }
+        self._styles_with_rule = {
+            name
+            for (_, name), style in styles.items()
+            if style.conditional_styles & self.struck_styles
+        }
+        self._addresses = ""
+
+    def start(self, name: str, attributes: Mapping[str, str]) -> None:
+        super().start(name, attributes)
+        if len(self.names) - 1 != self._sheet_index:
+            return
+        if name == "conditional-format":
+            self._addresses = attributes.get("target-range-address", "")
+        elif name in ("condition", "date-is"):
+            style = attributes.get("apply-style-name") or attributes.get("style")
+            if style in self.struck_styles:
+                self.struck_ranges += parse_row_ranges(self._addresses)
+                self._addresses = ""
+
+    def _end_row(self) -> None:
+        first_row_number = self._row_number + 1
+        self._row_number += _parse_repeat_count(self._row_attributes, "number-rows-repeated")
+        styles = (self._resolve_cell_style(cell, column) for column, cell in self._cells)
+        if not self._styles_with_rule.isdisjoint(styles):
+            self.struck_ranges.append(range(first_row_number, self._row_number + 1))
+
+
 @dataclass(frozen=True, slots=True)
 class OdsSheet:
     """One sheet of an OpenDocument spreadsheet, as a `Table`."""
@@ -235,6 +285,18 @@ class OdsSheet:
             for _ in parse_xml_part(self.archive, "content.xml", handler):
                 yield from handler.rows
                 handler.rows.clear()
+        except CORRUPT_FILE_ERRORS:
+            raise invalid_workbook_error() from None
+
+    def iter_conditionally_struck_ranges(self) -> Iterator[range]:
+        """Yield the ranges of row numbers that a conditional format can strike through."""
+        handler = _RuleHandler(self.place, dict(self.styles))
+        if not handler.struck_styles:
+            return
+        try:
+            for _ in parse_xml_part(self.archive, "content.xml", handler):
+                yield from handler.struck_ranges
+                handler.struck_ranges.clear()
         except CORRUPT_FILE_ERRORS:
             raise invalid_workbook_error() from None
 

@@ -99,6 +99,10 @@ class Table(Protocol):
         """
         ...
 
+    def iter_conditionally_struck_ranges(self) -> Iterator[range]:
+        """Yield the ranges of row numbers that a conditional format can strike through."""
+        ...
+
 
 def strip_cell(cell: str) -> str:
     """Strip a cell's text of surrounding whitespace and of the escapes that keep a spreadsheet from

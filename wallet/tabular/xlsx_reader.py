@@ -15,6 +15,7 @@ from posixpath import join, normpath
 from typing import Final
 from zipfile import ZipFile
 
+from tallystick.wallet.tabular.conditional_formats import iter_xlsx_struck_ranges
 from tallystick.wallet.tabular.number_formats import (
     BUILT_IN_FORMATS,
     DATE_FORMAT_IDS,
@@ -65,6 +66,7 @@ class _Workbook:
     struck_texts: frozenset[int]
     """Indexes of the shared strings that are wholly or partly struck through."""
     styles: Sequence[_Style]
+    style_parts: Sequence[str]
     day_zero: datetime
     is_stale: bool
     """Whether formulas are recalculated on opening, in which case their stored results may differ
@@ -96,6 +98,13 @@ class SheetTable:
         except CORRUPT_FILE_ERRORS:
             raise invalid_workbook_error() from None
 
+    def iter_conditionally_struck_ranges(self) -> Iterator[range]:
+        """Yield the ranges of row numbers that a conditional format can strike through."""
+        try:
+            yield from iter_xlsx_struck_ranges(self.book.archive, self.book.style_parts, self.part)
+        except CORRUPT_FILE_ERRORS:
+            raise invalid_workbook_error() from None
+
 
 def read_xlsx_sheets(archive: ZipFile) -> list[SheetTable]:
     """Return the visible sheets in order. Raises `Refused` if the file is not a workbook."""
@@ -120,6 +129,7 @@ def read_xlsx_sheets(archive: ZipFile) -> list[SheetTable]:
                 index for index, (_, struck) in enumerate(shared_strings) if struck
             ),
             styles=[style for part in style_parts for style in _read_styles(archive, part)],
+            style_parts=tuple(style_parts),
             day_zero=_DAY_ZERO + timedelta(days=_DAYS_TO_1904 if uses_1904_dates else 0),
             is_stale=settings.get("calcPr", {}).get("fullCalcOnLoad") in _TRUE,
         )

@@ -145,6 +145,17 @@ def parse_xml_part(archive: ZipFile, part: str, handler: XmlHandler) -> Iterator
     parser.Parse(b"", True)  # signals the end of the document
 
 
+def may_contain_element(archive: ZipFile, part: str, name: str) -> bool:
+    """Return whether a name occurs anywhere in a part, which is much faster than parsing it."""
+    window = b""
+    with archive.open(part) as file:
+        while chunk := file.read(_CHUNK_BYTES):
+            window = window[-len(name) :] + chunk.replace(b"\0", b"")  # the part may be UTF-16
+            if name.encode() in window:
+                return True
+    return False
+
+
 def _strip_namespace(name: str) -> str:
     return name.rpartition(" ")[-1]
 
