@@ -5,6 +5,7 @@ module decides whether an outcome belongs to the same payment and whether it is 
 id. `UsedIds` looks up whether an id was ever used.
 """
 
+import logging
 import math
 import time
 from contextlib import suppress
@@ -30,6 +31,8 @@ from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError
 from tallystick.wallet.reads.node_reader import Reader
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore, UsedIds
 from tallystick.wallet.verification.response_checks import Checker
+
+log = logging.getLogger("tallystick.wallet")
 
 HEIGHT_CACHE_S: Final = 5.0
 """Seconds for which the ledger height is cached."""
@@ -58,6 +61,7 @@ class IdempotencyCheck:
         self._max_validity_ms = checker.genesis.parameters.max_validity_ms
         self._height = 0
         self._height_fetched_s = -math.inf
+        self._has_warned = False
 
     async def known_height(self) -> int:
         """Return a height that the ledger has already reached. Anything settled up to that height
@@ -93,6 +97,8 @@ class IdempotencyCheck:
                 raise _build_unknown_error(transaction) from None
             raise
         if isinstance(earlier_outcome, NoOutcome):
+            if not earlier_outcome.ever:
+                self._warn_of_unchecked_history()
             return None
         if _is_same_payment(transaction, earlier_outcome):
             return _as_earlier_outcome(earlier_outcome)
@@ -101,6 +107,18 @@ class IdempotencyCheck:
             # The ledger still reserves the id and will reject this transaction with a receipt.
             return None
         raise NotSent(RejectReason.ID_TAKEN, f"{_OTHER_PAYMENT}: {earlier_outcome}")
+
+    def _warn_of_unchecked_history(self) -> None:
+        """Log once per wallet, unless the caller checks its own history, as the gateway does."""
+        if self._has_warned or self._used_ids.has_own_history:
+            return
+        self._has_warned = True
+        log.warning(
+            "The wallet cannot look up this account's old payment ids, so a retry pays again once "
+            "the ledger frees its id, by default after two days. Use a token with read:own, or "
+            "read:accounts for this account. If yours has either, list a books service in "
+            "network.json."
+        )
 
     async def outcome(self, transaction: Transaction) -> FinalOutcome | None:
         """Return the outcome of an earlier payment with the same id and details as this

@@ -103,7 +103,11 @@ class JournalMatches:
         journals = ", ".join(dict.fromkeys(str(path) for path in self.repeated.values()))
         lines = ", ".join(map(str, list(self.repeated)[:LINES_NAMED_MAX]))
         ellipsis = ", …" if len(self.repeated) > LINES_NAMED_MAX else ""
-        return f"{len(self.repeated)} of these payments were sent before under the same ids, from another file (see {journals}): line {lines}{ellipsis}"
+        return (
+            f"{len(self.repeated)} of these payments were sent before under the same ids, from "
+            f"another file (see {journals}): line {lines}{ellipsis}. They will be paid again. "
+            "To prevent this for future files, pass --batch NAME from their first run"
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -321,6 +321,8 @@ def test_ids_reused_next_month_are_paid_with_warning(
     assert (code, report["results"][0]["settled_before"]) == (0, False)
     assert "sent before under the same ids, from another file" in report["warnings"][0]
     assert "november.csv.journal): line 2" in report["warnings"][0]
+    assert "will be paid again" in report["warnings"][0]
+    assert "--batch" in report["warnings"][0]
     assert len(set(wallet_cli.node.asked)) == 2
     assert pay_file(wallet_cli, december)[1]["warnings"] == []
 

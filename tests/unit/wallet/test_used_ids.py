@@ -273,3 +273,21 @@ async def test_used_id_in_pruned_block_raises_archived_error(cluster: FakeCluste
     with pytest.raises(Archived, match="reports that this id was used"):
         await wallet.pay(cluster.creditor, "4.00", "USD", id="refund-7")
     assert not cluster.submitted
+
+
+@pytest.mark.parametrize(
+    ("cause", "has_own_history", "warning_count"),
+    [("denies", False, 1), ("pruned", False, 1), ("pruned", True, 0), ("", False, 0)],
+)
+async def test_wallet_warns_once_if_it_cannot_check_old_ids(
+    cluster: FakeCluster, caplog, cause: str, has_own_history: bool, warning_count: int
+) -> None:
+    wallet = await cluster.start(*[settle_all] * 4, patience=LONG_TIMEOUTS)
+    wallet.used_ids.has_own_history = has_own_history
+    for node in cluster.nodes:
+        node.denies, node.pruned = cause == "denies", cause == "pruned"
+    await wallet.pay(cluster.creditor, "4.00", "USD")  # a generated id needs no check
+    assert "read:own" not in caplog.text
+    for id_ in ("order-1", "order-2"):
+        assert isinstance(await wallet.pay(cluster.creditor, "4.00", "USD", id=id_), Settled)
+    assert caplog.text.count("read:own") == warning_count
