@@ -75,10 +75,11 @@ def _describe_baseline_wins(comparisons: _Comparisons) -> Iterator[str]:
     """Yield a sentence for each pattern or group in which a baseline beats the model."""
     for (view, group), results in comparisons.items():
         model = results[MODEL]
+        viewer = "Regulator" if view == "supervisor" else view.capitalize()
         for name, result in results.items():
             if result.figures.found > model.figures.found:
                 yield (
-                    f"{view.capitalize()}, patterns {group}: {result.figures.found} fraudulent "
+                    f"{viewer}, patterns {group}: {result.figures.found} fraudulent "
                     f"payments detected by {name}, {model.figures.found} by the model."
                 )
         for index, model_counts in enumerate(model.caught):
@@ -89,7 +90,7 @@ def _describe_baseline_wins(comparisons: _Comparisons) -> Iterator[str]:
             ]
             if better_baselines:
                 yield (
-                    f"{view.capitalize()}, {model_counts.pattern}: of {model_counts.cases} cases, "
+                    f"{viewer}, {model_counts.pattern}: of {model_counts.cases} cases, "
                     f"{model_counts.noticed} detected by the model, "
                     f"{' and '.join(better_baselines)}."
                 )
@@ -118,8 +119,8 @@ customers.
 Patterns that are *held back* were not used in training, but their author knew the features.
 Patterns *written blind* were not used either, and their author did not know the features. Version 2
 models are trained on other patterns that resemble several in both groups, so neither group measures
-novel fraud for them. The supervisor sees all payments. A bank sees payments to and from its own
-accounts, and ranks those that its customers make.
+novel fraud for them. The regulator sees all payments; the tables label this view `supervisor`.
+A bank sees payments to and from its own accounts, and ranks those that its customers make.
 
 {format_results(results)}
 

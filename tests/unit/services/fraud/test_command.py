@@ -27,6 +27,7 @@ def test_model_can_be_trained_approved_evaluated_and_rolled_back(service_dir: Pa
     model_card = (service_dir / "models" / name / "card.md").read_text()
     assert "rules alone" in model_card
     assert "model-labelled" in model_card
+    assert "The regulator sees all payments" in model_card
     assert "| supervisor | written blind | front shop |" in model_card
     assert "awaiting approval; trained by anna" in run_fraud(service_dir, "models").stdout
 

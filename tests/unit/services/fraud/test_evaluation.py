@@ -188,8 +188,8 @@ def test_report_states_when_baseline_beats_model() -> None:
     )
     assert "| supervisor | held back | sleeper | 9 | 4 | 4 | 7 |" in text
     assert [line for line in text.splitlines() if line.startswith("- ")] == [
-        "- Supervisor, patterns held back: 20 fraudulent payments detected by rules alone, 10 by the model.",
-        "- Supervisor, sleeper: of 9 cases, 4 detected by the model, 7 by the amount.",
+        "- Regulator, patterns held back: 20 fraudulent payments detected by rules alone, 10 by the model.",
+        "- Regulator, sleeper: of 9 cases, 4 detected by the model, 7 by the amount.",
     ]
     assert "No other ranking detects more" in format_results(
         build_results((10, 4), (10, 4), (8, 3))
