@@ -116,7 +116,7 @@ class BlockingWallet:
             network: The path of `network.json` or of its directory, or a loaded `NetworkFile`.
             signer: The key that signs transactions. Without a signer the wallet is read-only.
             account: The paying account, as 20 bytes or 40 hex digits. Defaults to the root account
-                (the bank's own main account) of the bank that owns the signer's key.
+                of the bank that owns the signer's key.
             token: A bearer token, or an `AppToken` that fetches and renews tokens.
             certificate: The paths of a TLS client certificate and its private key.
             timeouts: The timeouts and retry delays for requests to nodes. Defaults to `Timeouts()`.

@@ -141,7 +141,7 @@ class BankSetup:
         if (await wallet.balance()).threshold > 1:
             raise OperationalError(
                 "the bank's root account requires several signatures, which this command cannot "
-                'collect; follow "Set up by hand" in docs/guides/set-up-compliance.md'
+                'collect; follow "Set up compliance by hand" in docs/reference/compatibility.md'
             )
         attester = await ledger.fetch_attester()
         if attester is not None and attester.hex() != account:

@@ -12,7 +12,10 @@ from tallystick import LocalSigner
 from tallystick import __main__ as main
 from tallystick.testing import RunningNetwork
 
-GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/set-up-compliance.md").read_text()
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+COMPATIBILITY = (DOCS / "reference/compatibility.md").read_text()
+SETUP = COMPATIBILITY.partition("### Set up compliance without bank.toml")[2].partition("\n##")[0]
+GUIDE = (DOCS / "guides/set-up-compliance.md").read_text() + SETUP
 OFFICER = f"--officer anna={LocalSigner(bytes(range(32))).key.hex()}"
 
 

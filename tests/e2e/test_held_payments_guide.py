@@ -11,6 +11,8 @@ from localnet.network import BOOKS, LocalNetwork
 from tests.e2e.commands import add_staff_profile, iter_documented_commands, run_cli_process
 
 PAGE = Path(__file__).resolve().parent.parent.parent / "docs/guides/review-held-payments.md"
+COMPATIBILITY = (PAGE.parents[1] / "reference/compatibility.md").read_text("utf-8")
+SETUP = COMPATIBILITY.partition("### Appoint reviewers without bank.toml")[2].partition("\n##")[0]
 LIMITS = '[[limit]]\nasset = "USD"\ntier = 1\none_payment = "1000"\nin_24_hours = "5000"\npeople_decide = "50000"\n'
 
 
@@ -52,8 +54,7 @@ def test_guide_commands_print_documented_output(network: LocalNetwork) -> None:
         "DEV": customers["dev"][-1],
         "CUSTOMER": customers["alice"][-1],
     }
-    *reviews, appointment = iter_documented_commands(PAGE.read_text("utf-8"))
-    for command, expected_lines in (appointment, *reviews):
+    for command, expected_lines in iter_documented_commands(SETUP + PAGE.read_text("utf-8")):
         args = [placeholders.get(arg, arg) for arg in command]
         if "--keystore" in args:
             args += ["--password-file", args[-1].replace(".json", ".password")]

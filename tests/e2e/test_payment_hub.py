@@ -20,6 +20,8 @@ from localnet.network import LocalNetwork, tallystick_command
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.network.proofs.receipts import RECEIPT
+from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.transactions import Transfer
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.payment import duplicate_check
@@ -38,8 +40,8 @@ from tests.e2e.gateway import (
 )
 
 DOCS = Path(__file__).parents[2] / "docs"
-GUIDE = (DOCS / "guides/iso20022-gateway.md").read_text()
-PAGE = GUIDE.partition("### Without bank.toml")[2].partition("\n## ")[0]
+COMPATIBILITY = (DOCS / "reference/compatibility.md").read_text()
+PAGE = COMPATIBILITY.partition("### Run a gateway without bank.toml")[2].partition("\n##")[0]
 REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 
@@ -69,6 +71,20 @@ def gateway_dir(gateway_template: Path, tmp_path: Path) -> Path:
 @pytest.fixture
 def uetr() -> str:
     return str(uuid.uuid4())
+
+
+async def test_customer_names_and_ibans_do_not_reach_the_ledger(net, gateway_dir, uetr):
+    message = build_message(uetr)
+    details = re.findall("<(?:Nm|IBAN)>([^<&]+)", message)
+    assert len(details) >= 4
+    async with run_gateway(gateway_dir) as gateway, net.wallet("bank-a") as bank:
+        assert await gateway.answers(message) == ["ACSC"]
+        outcome = await bank.used_ids.outcome_ever(
+            bank.account, derive_payment_id("pacs.008", uetr)
+        )
+    assert net.account("bank-b") in outcome.receipt.transaction
+    ledger_record = RECEIPT.encode(outcome.receipt)
+    assert [detail for detail in details if detail.encode() in ledger_record] == []
 
 
 async def test_restored_store_repeats_response_without_paying_twice(

@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from benches.netting import generate_case, settle_case, solve_optimum
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.queues.cycles import CycleSearch, estimate_debtor_steps
 from tallystick.contracts.queues.groups import drop_unfundable_payments, split_into_groups
 from tallystick.contracts.queues.netting import Obligation
@@ -213,11 +214,12 @@ def build_hidden_cycle(
         pytest.param(4, 5, 4_900, marks=pytest.mark.long),
     ],
 )
+@pytest.mark.parametrize("level", [7, NEWEST])
 def test_funded_cycle_settles_within_one_block_per_debtor(
-    seed: int, debtors: int, count: int, length: int
+    seed: int, debtors: int, count: int, length: int, level: int
 ) -> None:
     payments, positions = build_hidden_cycle(Random(seed), debtors, count, length)
-    banks = BanksLedger([0] * debtors, 7)
+    banks = BanksLedger([0] * debtors, level)
     instructions = queue_together(banks, payments)
     settled = run_until_idle(banks)
     assert max(settled[instructions[position].id] for position in positions) <= debtors

@@ -14,7 +14,9 @@ from tallystick.server.config import ConfigError
 from tallystick.services.iso.config import IsoConfig, load_config
 
 DOCS = Path(__file__).parents[4] / "docs"
-PAGE = (DOCS / "guides/iso20022-gateway.md").read_text()
+COMPATIBILITY = (DOCS / "reference/compatibility.md").read_text()
+SETUP = COMPATIBILITY.partition("### Run a gateway without bank.toml")[2].partition("\n##")[0]
+PAGE = SETUP + (DOCS / "guides/iso20022-gateway.md").read_text()
 REFERENCE = (DOCS / "reference/iso20022.md").read_text()
 
 
