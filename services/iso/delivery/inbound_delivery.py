@@ -33,13 +33,18 @@ from tallystick.network.iso20022.status_writer import build_forwarded_file
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.screening.requests import ScreeningRequest, add_requests
+from tallystick.services.books.compliance.screening.requests import (
+    ScreeningRequest,
+    add_requests,
+    delete_requests,
+)
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.db.changes import Topic
 from tallystick.services.iso.delivery.gap_messages import GapMessages
 from tallystick.services.iso.delivery.history_check import find_early_recalls
+from tallystick.services.iso.delivery.lost_messages import repeat_search
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.interbank.app_header import header_from_wire
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
@@ -125,8 +130,8 @@ class _Batch(NamedTuple):
     """The overdue messages to keep, or None if no message may be deleted now."""
     unapplied: list[Key]
     """The offers that were paid late or despite a refusal."""
-    unanswered: list[Key]
-    """The offers that were paid in time, and that the hub could still refuse."""
+    unanswered: dict[int, InboundMessage]
+    """The offers that were paid in time without a recorded answer, by ledger position."""
     early_recalls: dict[Key, bool]
 
 
@@ -226,8 +231,9 @@ class InboundDelivery:
             elif payment.row.state is not State.DISPUTED:
                 mismatches.append(payment)
         disputed = [item.row.key for item in mismatches if item.row.key not in matched]
-        unapplied, unanswered = _check_offers(snapshot, matched, positions)
-        for key in (*unapplied, *unanswered):
+        unapplied, unanswered_keys = _check_offers(snapshot, matched, positions)
+        unanswered = {positions[key]: matched.pop(key) for key in unanswered_keys}
+        for key in unapplied:
             del matched[key]
         screened = self._gate.classify(snapshot, list(matched.values()))
         deliverable: dict[Key, AnnouncedPayment | Notice] = {
@@ -260,16 +266,15 @@ class InboundDelivery:
             self.on_unapplied()
         if batch.early_recalls:
             await self._books.database.write_durably(self._withhold_recalls, batch.early_recalls)
-        if not (
-            messages or screened.withheld or batch.disputed or batch.unapplied or batch.unanswered
-        ):
+        if batch.unanswered:
+            await self._books.database.write_durably(self._await_proofs, batch.unanswered)
+        if not (messages or screened.withheld or batch.disputed or batch.unapplied):
             return 0
         is_immediate = self._outbox.folder is not None
 
         def record_batch(connection: Connection) -> list[OutboxEntry]:
             interbank_store.mark_disputed(connection, batch.disputed)
             interbank_store.mark_unapplied(connection, batch.unapplied)
-            offer_store.assume_accepted(connection, batch.unanswered, self._clock_ms())
             self._gate.withhold(connection, screened)
             states = interbank_store.lock_states(connection, list(messages))
             keys = [key for key in messages if states.get(key, State.QUEUED) is not State.QUEUED]
@@ -287,6 +292,16 @@ class InboundDelivery:
             if is_immediate
         }
         return len(await self._outbox.add("received", record_batch, files))
+
+    def _await_proofs(self, connection: Connection, offers: Mapping[int, InboundMessage]) -> None:
+        """Treat unanswered offers as lost. Without a screening request, a release by officers
+        counts as a credit by hand, which a later proof does not repeat.
+        """
+        repeat_search(connection, min(offers))
+        requests = {item.row.key: item.request_key for item in offers.values()}
+        keys = offer_store.end_unanswered(connection, requests, self._clock_ms())
+        interbank_store.mark_unapplied(connection, keys)
+        delete_requests(connection, [requests[key] for key in keys])
 
     def _withhold_recalls(self, connection: Connection, recalls: Mapping[Key, bool]) -> None:
         """Postpone recalls, and end those whose payments will never be delivered."""
@@ -401,7 +416,7 @@ def _check_offers(
     offers = offer_store.fetch_offers(snapshot.connection, keys)
     breaches = offer_store.find_breaches(snapshot, {positions[key]: offers[key] for key in offers})
     unapplied = [key for key in offers if positions[key] in breaches]
-    return unapplied, [key for key in offers.keys() - unapplied if offers[key].answered_ms is None]
+    return unapplied, [key for key in offers.keys() - unapplied if offers[key].is_unanswered]
 
 
 def to_outbox_entry(key: Key) -> OutboxEntry:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Final
 
 import structlog
-from sqlalchemy import Connection, delete, func, insert, select
+from sqlalchemy import Connection, delete, func, insert, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, require_present
@@ -50,7 +50,7 @@ from tallystick.services.iso.screening.unapplied_credits import (
     derive_received_key,
     select_without_message,
 )
-from tallystick.services.iso.store import interbank_store
+from tallystick.services.iso.store.interbank_store import Key, existing_keys
 from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION, HUB_CARDS
 from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.tables import GATEWAY
@@ -72,8 +72,8 @@ FIRST_SEARCH_MS: Final = 24 * 3_600_000
 SAVE_INTERVAL_MS: Final = 60_000
 """Interval at which the checked position is stored."""
 BREACH_REASON: Final = (
-    "This instant payment settled late, despite a refusal, or not as offered. After a restore, "
-    "check whether your payment hub has already booked it."
+    "This instant payment settled late, without acceptance, or not as offered, and may be "
+    "unscreened. After a restore, check whether your payment hub has already booked it."
 )
 
 log = structlog.get_logger("iso")
@@ -108,7 +108,7 @@ class LostMessages:
         self._position: int | None = None
         """The ledger position up to which payments have been read."""
         self._missing: dict[CreditLeg, MissingMessage] = {}
-        self._saved_ms = self._retried_ms = 0
+        self._saved_position = self._saved_ms = self._retried_ms = 0
 
     async def start(self) -> int:
         """Store and return where the search begins, so that reports know what is unchecked."""
@@ -116,10 +116,14 @@ class LostMessages:
             if await self._books.find_bank(name) is None:
                 log.warning("banks_without_messages names an unknown bank", name=name)
         since_ms = self._clock_ms() - FIRST_SEARCH_MS
-        position = await self._books.run_query(_starting_position, since_ms)
-        exempt_banks = await self._find_exempt_banks()
-        await self._books.database.write(_save_position, position, exempt_banks, self._grace_ms)
+        self._saved_position = position = await self._books.run_query(_starting_position, since_ms)
+        await self._save(position, await self._find_exempt_banks())
         return position
+
+    async def _save(self, position: int, exempt_banks: Sequence[int]) -> None:
+        values = self._saved_position, position, exempt_banks, self._grace_ms
+        await self._books.database.write(_save_position, *values)
+        self._saved_position = position
 
     async def run(self) -> None:
         """Search and request until cancelled."""
@@ -135,6 +139,8 @@ class LostMessages:
     async def recover(self) -> None:
         """Check the newly settled payments, request the missing messages, and open cases."""
         now_ms, exempt_banks = self._clock_ms(), await self._find_exempt_banks()
+        if await self._books.database.read(_read_position) != self._saved_position:
+            self._position = None  # after `repeat_search` or a failover
         self._position = position = await self.start() if self._position is None else self._position
         with suppress(Refused):  # a gap ahead must not delay the credits before it
             has_more = True
@@ -142,14 +148,13 @@ class LostMessages:
                 legs, position, has_more = await self._books.run_query(self._read_page, position)
                 for leg, can_request in legs.items():
                     needs_case = leg.payer_bank not in exempt_banks
-                    self._missing[leg] = MissingMessage(
-                        now_ms, needs_case, 0 if can_request else None
-                    )
+                    missing = MissingMessage(now_ms, needs_case, 0 if can_request else None)
+                    self._missing.setdefault(leg, missing)
                 self._position = position
         await self._handle_missing(now_ms)
         if now_ms - self._saved_ms >= SAVE_INTERVAL_MS:
             position = min((leg.position - 1 for leg in self._missing), default=position)
-            await self._books.database.write(_save_position, position, exempt_banks, self._grace_ms)
+            await self._save(position, exempt_banks)
             self._saved_ms = now_ms
 
     async def _find_exempt_banks(self) -> list[int]:
@@ -191,7 +196,7 @@ class LostMessages:
         replies = dict(
             zip(keys, await sender.request_resend(bank, [key.id for key in keys]), strict=True)
         )
-        arrived = await self._books.database.read(interbank_store.existing_keys, keys)
+        arrived = await self._books.database.read(_find_arrived, keys)
         for leg in legs:
             message, reply = self._missing[leg], replies[derive_received_key(leg)]
             message.retry_ms = None
@@ -218,7 +223,8 @@ class LostMessages:
             return {}, last, has_more
         peers = set(snapshot.connection.scalars(select(HUB_CARDS.c.bank)) if self._sender else ())
         offers = fetch_offers(snapshot.connection, map(derive_received_key, legs))
-        lost = {leg for leg in legs if leg.commitment and derive_received_key(leg) not in offers}
+        decided = {key for key, offer in offers.items() if not offer.is_unanswered}
+        lost = {leg for leg in legs if leg.commitment and derive_received_key(leg) not in decided}
         return {leg: leg in lost and leg.payer_bank in peers for leg in legs}, last, has_more
 
     def _read_overdue_credits(
@@ -245,11 +251,7 @@ class LostMessages:
             is_held = payments.digest_end.in_([id_suffix(row.digest) for row in batch])
             legs = read_credit_legs(snapshot, self._bank, is_held & payments.request.is_not(None))
             missing = {leg.position for leg in select_without_message(snapshot, self._vault, legs)}
-            keys = [derive_received_key(leg) for leg in legs]
-            stored = {
-                *interbank_store.existing_keys(snapshot.connection, keys),
-                *fetch_offers(snapshot.connection, keys),
-            }
+            stored = _find_arrived(snapshot.connection, list(map(derive_received_key, legs)))
             unresolved.update(leg for leg in legs if derive_received_key(leg) not in stored)
             legs = [leg for leg in legs if leg.position not in missing and parse_uetr_id(leg.id)]
             resolved = build_credits(snapshot, self._bank, legs, 0)
@@ -264,20 +266,39 @@ class LostMessages:
                 clear_hit(connection, self._bank, hit.id.hex(), self._clock_ms())
 
 
+def repeat_search(connection: Connection, position: int) -> None:
+    """Have a payment checked again, which the running search may have passed before a failover."""
+    connection.execute(select(GATEWAY.c.number).with_for_update())
+    if (stored := _read_position(connection)) is not None:  # the search notices only a change
+        connection.execute(update(CHECKED_POSITION).values(position=min(stored, position) - 1))
+
+
+def _find_arrived(connection: Connection, keys: Sequence[Key]) -> set[Key]:
+    """Return the messages that are on record, except offers whose answer is not."""
+    offers = fetch_offers(connection, keys)
+    unanswered = {key for key, offer in offers.items() if offer.is_unanswered}
+    return {*existing_keys(connection, keys), *offers} - unanswered
+
+
+def _read_position(connection: Connection) -> int | None:
+    return connection.scalar(select(CHECKED_POSITION.c.position))
+
+
 def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:
     """Return the stored position, or else the one before the first block since `since_ms`."""
     connection, blocks = snapshot.connection, snapshot.tables.blocks.c
-    position: int | None = connection.scalar(select(CHECKED_POSITION.c.position))
-    if position is not None:
+    if (position := _read_position(connection)) is not None:
         return position
     height = connection.scalar(select(func.min(blocks.height)).where(blocks.time_ms >= since_ms))
     return first_block_position(snapshot.as_of.height + 1 if height is None else height) - 1
 
 
 def _save_position(
-    connection: Connection, position: int, exempt_banks: Sequence[int], grace_ms: int
+    connection: Connection, previous: int, position: int, exempt_banks: Sequence[int], grace_ms: int
 ) -> None:
     connection.execute(select(GATEWAY.c.number).with_for_update())  # one writer at a time
+    if (stored := _read_position(connection)) is not None and stored != previous:
+        position = stored
     connection.execute(delete(CHECKED_POSITION))
     connection.execute(
         insert(CHECKED_POSITION).values(grace_ms=grace_ms),

@@ -151,7 +151,7 @@ class OfferStatuses:
         vault, payments = self.offers.vault, snapshot.tables.payments.c
         has_root = payments.request.in_([row.root for row in rows])
         legs = read_credit_legs(snapshot, self.offers.bank, has_root)
-        applied = set(legs) - set(select_without_message(snapshot, vault, legs))
+        applied = set(legs) - set(select_without_message(snapshot, vault, legs, needs_answer=False))
         paid = set(map(derive_received_key, applied))
         messages = decrypt_intact(partial(interbank_store.decrypt_messages, vault), rows)
         return {row.key: row.key in paid for row, message in messages if message}

@@ -24,6 +24,7 @@ from tallystick.services.books.compliance.cases.credit_legs import read_credit_l
 from tallystick.services.books.compliance.restores.reopening import read_restored_ms
 from tallystick.services.books.compliance.screening.hits import holds_back_hits
 from tallystick.services.books.compliance.screening.lists import read_current_digest
+from tallystick.services.books.compliance.screening.requests import add_requests
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
@@ -44,7 +45,7 @@ from tallystick.services.iso.messages.message_ids import get_uetr, list_message_
 from tallystick.services.iso.messages.payment_log import log_payment
 from tallystick.services.iso.messages.payment_status import PENDING, REJECTED, Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
-from tallystick.services.iso.screening.delivery_gate import DeliveryGate
+from tallystick.services.iso.screening.delivery_gate import DeliveryGate, InboundMessage
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
 from tallystick.services.iso.store.offer_store import Offer, to_offer_entry
@@ -131,6 +132,21 @@ class ReceivedOffers:
         """Store offers and add them to the outbox."""
         offer_store.add_offers(connection, offers)
         add_entries(connection, (to_offer_entry(offer.key) for offer in offers), self.clock_ms())
+
+    def restore(self, connection: Connection, sender: int, accepted_ms: AcceptanceTimes) -> None:
+        """Record the lost acceptances that a bank has proved, and have their messages screened."""
+        keys = sorted({Key(Side.RECEIVED, sender, id_) for id_, _ in accepted_ms})
+        rows = list(interbank_store.fetch_rows(connection, keys).values())
+        until_ms, restored = self.clock_ms() + bounds.CLOCK_MS, []
+        for row, item in zip(rows, interbank_store.decrypt_payments(self.vault, rows), strict=True):
+            at_ms = accepted_ms.get((row.key.id, row.root))
+            if (
+                item
+                and at_ms
+                and offer_store.restore_acceptance(connection, row.key, at_ms, until_ms)
+            ):
+                restored.append(InboundMessage(row, structs.replace(item[0], until_ms=until_ms)))
+        add_requests(connection, self.vault, [*self.gate.build_requests(restored, {}).values()])
 
     async def publish(self) -> None:
         """Write the files of new offers, if the hub reads a folder."""

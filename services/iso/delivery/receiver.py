@@ -47,7 +47,7 @@ from tallystick.services.iso.delivery.history_check import (
     reject_repeated_transactions,
     reject_unsettled_notices,
 )
-from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.delivery.local_identity import AcceptanceTimes, LocalGateway
 from tallystick.services.iso.delivery.received_offers import ReceivedOffers, to_plain_message
 from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.interbank import bounds, trace_header
@@ -81,7 +81,7 @@ from tallystick.services.iso.screening.returned_parties import Originals, read_o
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
-from tallystick.services.iso.store.offer_store import Offer
+from tallystick.services.iso.store.offer_store import Offer, fetch_offers
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.personal_data.vault import Vault
 
@@ -207,10 +207,12 @@ class EnvelopeReceiver:
         deadlines_ms = {
             bytes(item.payment): item.until_ms for item in batch.payments if item.name == OFFER
         }
+        if accepted_ms := self._own.verify_acceptances(sender.bank, batch):
+            await self._books.database.write_durably(self._offers.restore, sender.bank, accepted_ms)
         checked = _CheckedPayments({}, [], [], {})
         if valid:
             checked = await self._books.run_query(
-                self._check_against_store, sender.bank, batch, valid, deadlines_ms
+                self._check_against_store, sender.bank, accepted_ms, valid, deadlines_ms
             )
         rejections |= checked.rejections
         if tracing.is_enabled():
@@ -233,12 +235,8 @@ class EnvelopeReceiver:
             accepted = [item for item in accepted if item.id not in ids] + answered
             rejections |= replies
         rejections |= await self._resend_messages(sender.bank, batch, accepted)
-        newer_descriptor = (
-            own_descriptor if envelope.sealing_key != own_descriptor.sealing_key else None
-        )
-        return ANSWER.encode(
-            EnvelopeResponse(1, tuple(accepted), tuple(rejections.values()), newer_descriptor)
-        )
+        newer = own_descriptor if envelope.sealing_key != own_descriptor.sealing_key else None
+        return ANSWER.encode(EnvelopeResponse(1, (*accepted,), (*rejections.values(),), newer))
 
     async def _resend_messages(
         self, bank: int, batch: Batch, accepted: Sequence[AcceptedMessage]
@@ -288,7 +286,7 @@ class EnvelopeReceiver:
         self,
         snapshot: ReadSnapshot,
         sender: int,
-        batch: Batch,
+        accepted_ms: AcceptanceTimes,
         valid: Sequence[ValidatedMessage],
         deadlines_ms: Mapping[bytes, int],
     ) -> _CheckedPayments:
@@ -307,7 +305,6 @@ class EnvelopeReceiver:
         rejections |= reject_repeated_transactions(connection, self._vault, sender, payments)
         rejections |= reject_unsettled_notices(snapshot, sender, bank, notices)
         payments = [payment for payment in payments if payment[0].payment not in rejections]
-        accepted_ms = self._own.verify_acceptances(sender, batch)
         offers, refusals = self._offers.check(snapshot, sender, payments, deadlines_ms, accepted_ms)
         rejections |= refusals
         drafts = [
@@ -347,8 +344,9 @@ class EnvelopeReceiver:
         earlier_rows = await database.write_durably(self._insert_records, rows, checked, requests)
         if checked.offers:
             await self._offers.publish()
-        earlier_messages = {}
-        if earlier_rows:
+        earlier_messages, offers = {}, {}
+        if earlier_rows:  # an offer may have arrived since the check
+            offers = await database.read(fetch_offers, earlier_rows)
             decrypted = await asyncio.to_thread(
                 interbank_store.decrypt_messages, self._vault, list(earlier_rows.values())
             )
@@ -362,8 +360,8 @@ class EnvelopeReceiver:
             if message is None or not is_same_message(message, item.message):
                 text = describe_conflict(row, message, item.message)
                 rejections[message_id] = build_rejection(message_id, "AM05", text)
-                continue
-            accepted.append(_acknowledge(sender, own_descriptor, signing_key, row, message))
+            elif not (offer := offers.get(item.key)) or (offer.answered_ms and not offer.refusal):
+                accepted.append(_acknowledge(sender, own_descriptor, signing_key, row, message))
         return accepted, rejections
 
     def _reply_to_offers(

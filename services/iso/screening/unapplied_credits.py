@@ -34,10 +34,10 @@ def derive_received_key(leg: CreditLeg) -> Key:
 
 
 def select_without_message(
-    snapshot: ReadSnapshot, vault: Vault, legs: Sequence[CreditLeg]
+    snapshot: ReadSnapshot, vault: Vault, legs: Sequence[CreditLeg], *, needs_answer: bool = True
 ) -> list[CreditLeg]:
     """Return the legs that need a message, and differ from the stored one or have none. An
-    offer does not count for a payment that was late or refused.
+    offer does not count for a payment that was late or refused, or with `needs_answer`, unanswered.
     """
     matches = match_messages(snapshot, vault, legs)
     keys = [
@@ -48,6 +48,7 @@ def select_without_message(
         leg.position: offers[key] for leg in legs if (key := derive_received_key(leg)) in offers
     }
     breaches = find_breaches(snapshot, offered)
+    breaches |= {at for at, offer in offered.items() if needs_answer and offer.is_unanswered}
     return [leg for leg, message in matches if message is None or leg.position in breaches]
 
 

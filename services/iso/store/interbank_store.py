@@ -325,7 +325,7 @@ def mark_disputed(connection: Connection, keys: Sequence[Key]) -> None:
 
 
 def mark_unapplied(connection: Connection, keys: Sequence[Key]) -> None:
-    """Record that these offers were paid late or despite a refusal, and are never delivered."""
+    """Record that these offers were paid late or without acceptance, and await no delivery."""
     _update_rows(connection, keys, state=int(State.DISPUTED), until_ms=None)
 
 

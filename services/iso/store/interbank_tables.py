@@ -57,7 +57,7 @@ OFFERS: Final = Table(
 )
 """The instant payments that other banks have offered, by the key of their message in `PASSED`.
 
-- `answered_ms`: when the hub answered, or when the payment was found settled without an answer.
+- `answered_ms`: when the hub answered. A proof of a lost acceptance sets it, and clears `ended_ms`.
 - `refusal`: the hub's reason code, if it refused.
 - `status`: the latest status for the hub: ACWP, ACSC or RJCT. None follows after `ended_ms`.
 - `indexed_height`: the books' last block when the offer arrived. An honest bank pays after it.

@@ -13,7 +13,7 @@ from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.messages.instant_terms import ANSWER_MARGIN_MS
 from tallystick.services.iso.messages.payment_status import REJECTED
-from tallystick.services.iso.store.interbank_store import Key, Side, decode_key
+from tallystick.services.iso.store.interbank_store import Key, Side, State, decode_key
 from tallystick.services.iso.store.interbank_tables import IS_OPEN_OFFER, OFFERS, PASSED
 from tallystick.services.iso.store.outbox_store import OutboxEntry
 from tallystick.services.personal_data.person_keys import KEY_LIST, batched
@@ -31,6 +31,11 @@ class Offer(NamedTuple):
     ended_ms: int | None = None
     indexed_height: int = 0
 
+    @property
+    def is_unanswered(self) -> bool:
+        """Whether nothing is on record, so that a payment needs proof of its acceptance."""
+        return self.answered_ms is None and not (self.refusal or self.status)
+
 
 class OpenOffer(NamedTuple):
     """An offer without a status, and the ids by which an answer can name it."""
@@ -44,6 +49,7 @@ class OpenOffer(NamedTuple):
 _BY_KEYS: Final = select(OFFERS).where(OFFERS.c.key.in_(KEY_LIST))
 _WITH_MESSAGES: Final = OFFERS.outerjoin(PASSED, PASSED.c.key == OFFERS.c.key)
 _UPDATE: Final = update(OFFERS).where(OFFERS.c.key.in_(KEY_LIST), IS_OPEN_OFFER)
+_UPDATE_UNANSWERED: Final = update(OFFERS).filter_by(answered_ms=None, refusal=None, status=None)
 _UNDECIDED: Final = (
     select(*OFFERS.c["key", "uetr"], *PASSED.c["transaction_token", "end_to_end_token"])
     .select_from(_WITH_MESSAGES)
@@ -120,13 +126,21 @@ def record_status(
     return [Offer(decode_key(raw), *values) for raw, *values in rows]
 
 
-def assume_accepted(connection: Connection, keys: Iterable[Key], now_ms: int) -> None:
-    """Keep the hub from refusing offers that have settled in time. A restore may have lost their
-    acceptance.
-    """
-    for batch in batched(key.raw for key in keys):
-        statement = update(OFFERS).filter_by(answered_ms=None).where(OFFERS.c.key.in_(batch))
-        connection.execute(statement.values(answered_ms=now_ms))
+def end_unanswered(connection: Connection, keys: Iterable[Key], now_ms: int) -> list[Key]:
+    """End those of these offers that are still unanswered, without a status, and return them."""
+    statement = _UPDATE_UNANSWERED.where(OFFERS.c.key.in_([key.raw for key in keys]))
+    statement = statement.values(ended_ms=now_ms).returning(OFFERS.c.key)
+    return list(map(decode_key, connection.scalars(statement)))
+
+
+def restore_acceptance(connection: Connection, key: Key, accepted_ms: int, until_ms: int) -> bool:
+    """Accept an unanswered offer, and return whether its message now awaits delivery."""
+    offer = _UPDATE_UNANSWERED.where(OFFERS.c.key == key.raw, OFFERS.c.deadline_ms >= accepted_ms)
+    if not connection.execute(offer.values(answered_ms=accepted_ms, ended_ms=None)).rowcount:
+        return False
+    message = update(PASSED).filter_by(key=key.raw).values(state=State.PENDING, until_ms=until_ms)
+    is_undelivered = PASSED.c.state.in_([State.PENDING, State.DISPUTED])
+    return bool(connection.execute(message.where(is_undelivered)).rowcount)
 
 
 def find_breaches(snapshot: ReadSnapshot, offered: Mapping[int, Offer]) -> set[int]:

@@ -298,14 +298,6 @@ async def test_offer_is_never_acknowledged_under_its_plain_name(banks):
     assert reply.code == "AB05"
 
 
-async def test_timely_payment_without_a_recorded_answer_is_booked(banks):
-    await (payment := Payment(banks)).offer()
-    payment.pay()
-    await payment.birch.index_and_deliver()
-    await payment.answer("RJCT", "AC04")
-    assert await payment.fetch() == ["ACSC", "received"]
-
-
 async def test_restore_that_loses_offers_changes_no_outcome(banks):
     paid, unpaid = await accept(banks), await accept(banks)
     await lose_offers(paid.birch)
