@@ -17,10 +17,10 @@ from tallystick.services.iso.interbank.envelope import (
 from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.store.interbank_tables import OFFERS
 from tests.books.ledgers import BIRCH
-from tests.unit.services.iso.delivery import test_offers
-from tests.unit.services.iso.delivery.test_offers import Payment, accept
+from tests.unit.services.iso.delivery import offered_payments
+from tests.unit.services.iso.delivery.offered_payments import Payment, accept
 
-banks, store = test_offers.banks, test_offers.store
+banks, store = offered_payments.banks, offered_payments.store
 
 
 async def lose_answers(bank):
