@@ -1,6 +1,5 @@
 """An ISO 20022 gateway connected to real nodes, which a test drives step by step."""
 
-import dataclasses
 import re
 import sqlite3
 from collections.abc import AsyncIterator
@@ -19,7 +18,6 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.instance import RunningGateway
 from tallystick.services.iso.interbank.envelope import MessageAcknowledgement
-from tallystick.services.iso.payment.approval_stage import ApprovalStage
 from tallystick.services.iso.service import open_gateway
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
@@ -76,16 +74,6 @@ async def run_gateway(gateway_dir: Path, **settings: object) -> AsyncIterator[Ga
     source = gateway_dir / "iso.toml"
     async with open_gateway(replace(load_config(source), **settings), source) as gateway:
         yield GatewayDriver(gateway, gateway_dir)
-
-
-def enable_fingerprints(monkeypatch) -> None:
-    """Give payments the fingerprints that they would have if their messages were delivered."""
-
-    def choose_as_if_delivered(stage, payment):
-        return choose(stage, dataclasses.replace(payment, root=b"\1" * 32))
-
-    choose = ApprovalStage._choose_fingerprint
-    monkeypatch.setattr(ApprovalStage, "_choose_fingerprint", choose_as_if_delivered)
 
 
 def execute_sql(folder: Path, statement: str) -> None:

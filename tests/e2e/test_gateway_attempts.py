@@ -26,7 +26,6 @@ from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.wallet.errors import RefundTooLarge
 from tests.e2e.gateway import (
-    enable_fingerprints,
     execute_sql,
     fetch_payee_balance,
     run_gateway,
@@ -147,10 +146,7 @@ async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_gateway_d
     assert await fetch_payee_balance(net) == before + 1_00
 
 
-async def test_new_value_date_is_a_retry_only_after_missed_date(
-    net, new_gateway_dir, uetr, monkeypatch
-):
-    enable_fingerprints(monkeypatch)
+async def test_new_value_date_is_a_retry_only_after_missed_date(net, new_gateway_dir, uetr):
     before = await fetch_payee_balance(net)
     async with run_gateway(new_gateway_dir()) as hub:
         assert await hub.answers(payment_on(uetr, -2).replace("BANKFRPP", "NOBKFRPP")) == [

@@ -2,30 +2,21 @@
 
 import asyncio
 import re
-import shutil
 import uuid
 from collections import Counter
-from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import asynccontextmanager
-from email import message_from_bytes
 from pathlib import Path
 from unittest.mock import AsyncMock
 
-import aiohttp
 import pytest
 
 from benches.iso import build_transfer_xml
-from localnet.gateway import LocalGateway
-from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022 import messages
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.network.wire.digest import Tag
 from tallystick.node.api import ledger_reads
 from tallystick.node.api.schemas import IdsResponse
 from tallystick.server.http.credential_store import CredentialStore
-from tallystick.services.books.compliance.screening.lists import ListVersion, activate_list
 from tallystick.services.books.compliance.screening.requests import (
     attempt_request_key,
     has_unscreened_requests,
@@ -39,10 +30,12 @@ from tallystick.services.iso.payment import declared_forms, duplicate_check
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data import vault
-from tallystick.testing import running_network
 from tallystick.wallet.transport.endpoints import Silent
-from tests.e2e.gateway import build_customer_file, build_message, execute_sql, run_gateway
+from tests.e2e.gateway import build_customer_file, build_message, execute_sql
+from tests.e2e.gateway_pair import payer, serve_payer
 from tests.work_counts import count_work
+
+__all__ = ["payer"]
 
 PER_BATCH = {
     "reads": 5,  # approvals, routes, customers, the other bank's descriptor, and freezes
@@ -58,66 +51,6 @@ FOLDER_PER_BATCH = {"commits": 1, "statements": 1, "thread jobs": 3, "fsyncs": 3
 """What an output folder adds, besides the fsync of each file."""
 ENCRYPTIONS_PER_PAYMENT = 5
 """The message, its customer, its screening request, its evidence and its response."""
-
-
-@pytest.fixture(scope="module")
-def payer(tmp_path_factory):
-    """Yield bank-a's gateway, which is not running. That of bank-b receives in another thread."""
-
-    async def receive():
-        async with run_gateway(payee.folder) as hub:
-            started.set_result(await hub.gateway.server.start("127.0.0.1", payee.port))
-            await asyncio.wrap_future(stopped)
-            await hub.gateway.server.stop()
-
-    folder = tmp_path_factory.mktemp("gateway-budget") / "network"
-    with running_network(folder, members=1, latest_level=True) as net, ThreadPoolExecutor() as pool:
-        net.fund(net.account("bank-a"), "100000.00", "EUR")
-        payer, payee = (LocalGateway(LocalNetwork(folder), name) for name in ("bank-a", "bank-b"))
-        payer.create_config()
-        payee.create_config()
-        payer.trust_gateway(payee)
-        started, stopped = Future(), Future()
-        pool.submit(asyncio.run, receive())
-        try:
-            started.result(120)
-            yield payer
-        finally:
-            stopped.set_result(None)
-
-
-@asynccontextmanager
-async def serve_payer(payer: LocalGateway, folder: Path, works: bool = True, **settings):
-    """Run the server and the worker of a bank that screens. Yield it and a function that posts."""
-    shutil.copytree(payer.folder, folder, dirs_exist_ok=True)
-    connector = aiohttp.TCPConnector(ssl=pinned_tls_context(payer.certificate), limit=0)
-    headers = {"Authorization": f"Bearer {payer.network.token(payer.bank)}"}
-    async with (
-        run_gateway(folder, answer_s=120, **settings) as hub,
-        aiohttp.ClientSession(connector=connector, headers=headers) as session,
-    ):
-        version = ListVersion(payer.network.bank_ids[payer.bank], "list", 1, b"", 0, 0, "", 0, 0)
-        await hub.database.write(activate_list, version, b"")
-        port = await hub.gateway.server.start("127.0.0.1", 0)
-
-        async def post(*texts, accept="*/*"):
-            body = f"<All>{''.join(texts)}</All>"
-            async with session.post(
-                f"https://127.0.0.1:{port}/v1/iso20022", data=body, headers={"Accept": accept}
-            ) as response:
-                if response.content_type == accept:
-                    head = f"Content-Type: {response.headers['Content-Type']}\r\n\r\n"
-                    parts = message_from_bytes(head.encode() + await response.read()).get_payload()
-                    return [part.get_payload(decode=True) for part in parts]
-                return f"{response.status} {response.headers.get('Retry-After')} {await response.text()}"
-
-        task = asyncio.create_task(hub.gateway.worker.run() if works else asyncio.sleep(0))
-        try:
-            yield hub, post
-        finally:
-            task.cancel()
-            await asyncio.wait([task])
-            await hub.gateway.server.stop()
 
 
 def build_payments(count: int, has_transaction_ids: bool = False) -> list[str]:

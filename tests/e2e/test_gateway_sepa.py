@@ -27,7 +27,6 @@ from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.gateway import (
     build_customer_file,
     build_evidence,
-    enable_fingerprints,
     execute_sql,
     fetch_payee_balance,
     run_gateway,
@@ -256,7 +255,7 @@ async def test_order_for_a_holiday_is_paid_on_the_next_business_day(
 async def test_uetr_is_permanent(net, new_gateway_dir, txid, uetr, monkeypatch, is_block_lost):
     async def lose_markers(self, account, id_):
         use = await look_up(self, account, id_)
-        if use and use.note and is_block_lost and not use.note.startswith(b"TxId"):
+        if use and is_block_lost and use.note.startswith((b"uetr\0", b"any\0")):
             return replace(unknown_result("The block is pruned."), remembered_status="RJCT")
         return use
 
@@ -274,9 +273,8 @@ async def test_uetr_is_permanent(net, new_gateway_dir, txid, uetr, monkeypatch, 
 
 @pytest.mark.parametrize("setting", ["txid", "uetr"])
 async def test_only_the_message_that_was_paid_gets_its_status_after_a_restore(
-    net, new_gateway_dir, txid, uetr, setting, monkeypatch
+    net, new_gateway_dir, txid, uetr, setting
 ):
-    enable_fingerprints(monkeypatch)
     ids, before = (txid, uetr if setting == "uetr" else None), await fetch_payee_balance(net)
     for _ in range(2):  # each copy has a new MsgId
         async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:

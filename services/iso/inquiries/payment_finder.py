@@ -42,7 +42,7 @@ from tallystick.services.iso.messages.transaction_ids import (
     get_ledger_uetr,
 )
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
-from tallystick.services.iso.payment.fingerprints import match_settled_payment
+from tallystick.services.iso.payment.fingerprints import load_fingerprints, match_settled_payment
 from tallystick.services.iso.payment.payment_attempts import needs_attempt_assignment
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.transaction_claims import (
@@ -239,8 +239,10 @@ class PaymentFinder:
             ((_, message), verdict, _) = statuses[0]
             if verdict.reason == DUPLICATE_UETR:  # it may have taken the key of a lost message
                 used = await self.duplicate_check.find_earlier_transactions([row.key])
-                if match_settled_payment(self.vault, message, used.get(row.key)) is False:
-                    return used[row.key].verdict
+                use = (await load_fingerprints(self.duplicate_check, used)).get(row.key)
+                is_same = match_settled_payment(self.vault, message, use)
+                if use and (use.is_unknown or is_same is False):
+                    return use.verdict
             return verdict
         return await self.current_status(row)
 

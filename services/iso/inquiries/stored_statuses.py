@@ -31,7 +31,7 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
 )
 from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
-from tallystick.services.iso.payment.fingerprints import match_settled_payment
+from tallystick.services.iso.payment.fingerprints import load_fingerprints, match_settled_payment
 from tallystick.services.iso.payment.payment_attempts import REUSED_UETR
 from tallystick.services.iso.payment.payment_processor import Ledger, PaymentProcessor
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
@@ -119,7 +119,8 @@ class StoredStatuses:
         for row, message in payments:  # after a restore, another message may have taken its key
             if row.number in verdicts and stored.get(row.number, REUSED_UETR).status != REJECTED:
                 ids = list_message_keys(message)
-                for use in (await self.ledger.before.find_earlier_transactions(ids)).values():
+                used = await self.ledger.before.find_earlier_transactions(ids)
+                for use in (await load_fingerprints(self.ledger.before, used)).values():
                     if match_settled_payment(self.vault, message, use):
                         verdicts[row.number] = use.verdict
                         break

@@ -29,7 +29,7 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.payment.amounts import resolve_ledger_amount
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
-from tallystick.services.iso.payment.fingerprints import match_settled_payment
+from tallystick.services.iso.payment.fingerprints import load_fingerprints, match_settled_payment
 from tallystick.services.iso.payment.payment_routes import (
     PaymentWithRow,
     Route,
@@ -76,7 +76,7 @@ class LedgerStatus:
         self._duplicate_check = duplicate_check
         self._database = database
         self._routing = routing
-        self._vault, self._bank, self._deliver = vault, bank, deliver
+        self.vault, self._bank, self._deliver = vault, bank, deliver
 
     async def find_earlier_transactions(
         self, payments: Sequence[PaymentWithRow], other_ids: Iterable[bytes] = ()
@@ -133,17 +133,21 @@ class LedgerStatus:
                 verdicts[row.number] = _status_for_used_id(
                     earlier, *_decode_amount_and_payee(row.signed)
                 )
-                if decode(row.signed).payload_root != earlier.fingerprint:
+                own = decode(row.signed)
+                is_other = not earlier.commitment and own.valid_until_ms != earlier.valid_until_ms
+                if is_other or own.payload_root != earlier.fingerprint:
                     unsigned.append((row, message))
             else:
                 unsigned.append((row, message))
         terms = SigningTerms(self._wallet.now_ms(), bounds.CLOCK_MS, may_hold=False)
         unproven = []
+        used = {row.key: used[row.key] for row, _ in unsigned}
+        used = await load_fingerprints(self._duplicate_check, used)
         for row, message, route, amount in await self.resolve_payments(unsigned):
             earlier, payee = used[row.key], route.payee if isinstance(route, Route) else None
             verdict = verdicts.setdefault(row.number, _status_for_used_id(earlier, amount, payee))
-            is_same = match_settled_payment(self._vault, message, earlier)
-            if is_same:
+            is_same = match_settled_payment(self.vault, message, earlier)
+            if is_same or earlier.is_unknown:
                 verdicts[row.number] = earlier.verdict
             elif verdict.status != SETTLED or (
                 isinstance(route, Route) and route.is_ordered_return
@@ -169,6 +173,17 @@ class LedgerStatus:
         lost = [payment for payment in payments if payment.root not in roots]
         verified = await self.verify_commitments(lost)
         return {item.row.number for item in lost} - {item.row.number for item in verified}
+
+    async def is_confirmed(self, payment: PaymentWithRow, earlier: EarlierTransaction) -> bool:
+        """Return whether the payee's bank confirms that a settled payment was for this message."""
+        ((row, message, route, amount),) = await self.resolve_payments([payment])
+        if isinstance(route, Verdict) or isinstance(amount, Verdict):
+            return False
+        if _status_for_used_id(earlier, amount, route.payee).status != SETTLED:
+            return False
+        terms = SigningTerms(self._wallet.now_ms(), bounds.CLOCK_MS, may_hold=False)
+        routed = RoutedPayment(row, message, amount, route, terms, earlier.commitment or ZERO)
+        return any(item.evidence for item in await self.verify_commitments([routed]))
 
     async def verify_commitments(self, payments: list[RoutedPayment]) -> list[RoutedPayment]:
         """Return the payments, except those whose message the payee's bank does not confirm."""

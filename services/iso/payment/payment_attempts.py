@@ -16,6 +16,8 @@ from dataclasses import dataclass, field, replace
 from datetime import date
 from typing import Final, NamedTuple
 
+from sqlalchemy import Connection
+
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, next_attempt_id
 from tallystick.services.books.database.store.payment_traces import copy_trace
@@ -33,8 +35,9 @@ from tallystick.services.iso.messages.payment_status import (
     Verdict,
     gateway_rejection_status,
 )
-from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
-from tallystick.services.iso.payment.fingerprints import match_settled_payment
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, EarlierTransaction
+from tallystick.services.iso.payment.fingerprints import load_fingerprints, match_settled_payment
+from tallystick.services.iso.payment.ledger_status import LedgerStatus
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, StatusesByMessage
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.store import message_store
@@ -61,6 +64,7 @@ class Attempt(NamedTuple):
     holder: message_store.MessageRow | None
     """The stored message that has this id as its key."""
     has_missed_date: bool
+    use: EarlierTransaction | None
 
 
 @dataclass(slots=True)
@@ -79,16 +83,15 @@ def needs_attempt_assignment(message: Message, verdict: Verdict) -> bool:
     return verdict.allows_later_attempt and get_uetr(message) is not None
 
 
+@dataclass(frozen=True, slots=True)
 class PaymentAttempts:
     """Assigns messages to attempts, and rejects those that conflict with an earlier message."""
 
-    def __init__(
-        self, before: DuplicateCheck, refusals: RefusalRecorder, database: Database, vault: Vault
-    ) -> None:
-        self._before = before
-        self._refusals = refusals
-        self._database = database
-        self._vault = vault
+    _before: DuplicateCheck
+    _refusals: RefusalRecorder
+    _database: Database
+    _vault: Vault
+    _statuses: LedgerStatus
 
     async def assign(
         self, payments: Sequence[PaymentWithRow], rejections: StatusesByMessage
@@ -117,6 +120,8 @@ class PaymentAttempts:
                     moved = replace(row, key=attempt.id, state=State.RELEASED, signed=None)
                     result.moved.append((moved, message))
             elif await self._assign_conflict_key(row, message, attempt.holder):
+                if await self._replace_holder(row, message, attempt):
+                    continue  # the next pass answers both
                 conflicts[row.number] = attempt
         result.rejections |= await self._resolve_conflicts(conflicts, payments)
         return result
@@ -142,7 +147,9 @@ class PaymentAttempts:
                 if is_later and get_uetr(message) and (next_id := next_attempt_id(id_)):
                     next_candidates.append((bytes(next_id), row, message))
                 else:
-                    attempts[row.number] = Attempt(id_, holders.get(id_), id_ in missed)
+                    attempts[row.number] = Attempt(
+                        id_, holders.get(id_), id_ in missed, used.get(id_)
+                    )
             candidates = next_candidates
         return attempts
 
@@ -179,6 +186,29 @@ class PaymentAttempts:
             row, message, derive_conflict_key(derive_message_key(message), message)
         )
         return False  # its response needs the new key, so it is rejected in the next pass
+
+    async def _replace_holder(
+        self, row: message_store.MessageRow, message: Message, attempt: Attempt
+    ) -> bool:
+        """Give a message its attempt's id if the payee's bank confirms that it was the one paid.
+        The unanswered message that has taken the id since a restore becomes the conflicting one.
+        """
+        holder, use = attempt.holder, attempt.use
+        if not (holder and holder.state is State.RELEASED and use):
+            return False
+        (other,) = await self._decrypt_messages([holder])
+        if other is None or await self._statuses.is_confirmed((holder, other), use):
+            return False
+        if not await self._statuses.is_confirmed((replace(row, key=attempt.id), message), use):
+            return False
+        conflict_key = derive_conflict_key(derive_message_key(other), other)
+
+        def change_keys(connection: Connection) -> bool:
+            message_store.change_key(connection, holder, conflict_key)
+            new_holder = message_store.change_key(connection, row, attempt.id)
+            return new_holder is not None and new_holder.number == row.number
+
+        return await self._database.write_durably(change_keys)
 
     async def _change_message_key(
         self, row: message_store.MessageRow, message: Message, key: bytes
@@ -220,6 +250,7 @@ class PaymentAttempts:
         transactions = await self._refusals.reject_unused_ids(
             {attempt.id: REUSED_UETR for attempt in ended_attempts.values()}
         )
+        transactions = await load_fingerprints(self._before, transactions)
         rejections: dict[int, Verdict] = {}
         messages = {row.number: message for row, message in payments}
         for number, attempt in ended_attempts.items():

@@ -63,7 +63,7 @@ from tallystick.services.iso.payment.payment_signer import PaymentSigner, Signin
 from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.returns import ReturnReserver, may_omit_message
-from tallystick.services.iso.payment.routed_payment import RoutedPayment
+from tallystick.services.iso.payment.routed_payment import RoutedPayment, verify_evidence
 from tallystick.services.iso.payment.transaction_claims import TransactionClaims
 from tallystick.services.iso.payment.value_dates import ValueDates
 from tallystick.services.iso.screening.screener import MessageScreening
@@ -475,7 +475,8 @@ class PaymentProcessor:
             for payment, message in zip(routed, messages, strict=True)
             if isinstance(message, Message)
         ]
-        results = iter(await sender.hand_over(bank, outbound))
+        verify = partial(verify_evidence, self.statuses.vault)
+        results = map(verify, outbound, await sender.hand_over(bank, outbound))
         return [
             result if isinstance(result, DeliveryFailure) else next(results) for result in messages
         ]

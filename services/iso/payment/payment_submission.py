@@ -6,7 +6,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from tallystick.common import tracing
+from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.payment_status import (
@@ -21,6 +23,7 @@ from tallystick.services.iso.messages.payment_status import (
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, status_for_outcome
+from tallystick.services.iso.payment.fingerprints import compute_fingerprints, derive_marker_id
 from tallystick.services.iso.payment.ledger_status import LedgerStatus
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Report, StatusesByMessage
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
@@ -30,6 +33,7 @@ from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected
 from tallystick.wallet.core.signed_transaction import Signed, decode_signed
 from tallystick.wallet.errors import NotAccepted, WalletError
+from tallystick.wallet.keys.external import run_batch_signing
 
 SUBMIT_TIMEOUT_S: Final = 30.0
 """How long one submission waits for outcomes. Payments without one are retried later."""
@@ -78,12 +82,14 @@ class PaymentSubmitter:
         self, payments: Sequence[PaymentWithRow], report: Report, new: Sequence[Signed]
     ) -> None:
         signed = new or await asyncio.to_thread(self._decode_signed_payments, payments)
+        markers = await self._sign_fingerprints(payments)
+        signed, items = [*markers, *signed], dict(enumerate(payments, len(markers)))
         report({})
         outcomes: dict[int, ReceiptOutcome | WalletError] = {}
         task = asyncio.create_task(
             self.wallet.submit_many(
                 signed,
-                sent_before=frozenset(() if new else range(len(signed))),
+                sent_before=frozenset(() if new else items),
                 timeout_s=SUBMIT_TIMEOUT_S,
                 ended=outcomes.__setitem__,
                 wait="ordered",
@@ -92,12 +98,24 @@ class PaymentSubmitter:
         try:
             while outcomes or not task.done():
                 await asyncio.wait([task], timeout=REPORT_INTERVAL_S)
-                batch = [(payments[position], outcome) for position, outcome in outcomes.items()]
+                batch = [(items[index], outcomes[index]) for index in outcomes if index in items]
                 outcomes.clear()
                 report(await self._resolve_statuses(batch))
             task.result()
         finally:
             task.cancel()
+
+    async def _sign_fingerprints(self, payments: Sequence[PaymentWithRow]) -> list[Signed]:
+        """Return a marker for each payment whose message no other bank may be able to confirm."""
+        notes = {}
+        for row, message in payments:
+            payment = decode(row.signed or b"")
+            is_approved_transfer = isinstance(payment, Transfer) and len(payment.witnesses) > 1
+            if payment.payload_root == ZERO or is_approved_transfer:
+                id_ = derive_marker_id(row.key, payment.valid_until_ms)
+                notes[id_] = compute_fingerprints(self.statuses.vault, message)[0]
+        sign, now_ms = self.refusals.sign_markers, self.wallet.now_ms()
+        return await run_batch_signing(self.wallet.signer, sign, notes, now_ms) if notes else []
 
     def _decode_signed_payments(self, payments: Sequence[PaymentWithRow]) -> list[Signed]:
         return [decode_signed(row.signed or b"", self.wallet.digester) for row, _ in payments]

@@ -103,7 +103,7 @@ class RefusalRecorder:
     ) -> dict[bytes, EarlierTransaction]:
         if not notes:
             return {}
-        markers = await run_batch_signing(self._wallet.signer, self._sign_markers, notes, lookup_ms)
+        markers = await run_batch_signing(self._wallet.signer, self.sign_markers, notes, lookup_ms)
         outcomes = await self._wallet.submit_many(markers, timeout_s=RECORD_TIMEOUT_S)
         results: dict[bytes, EarlierTransaction] = {}
         duplicate_ids = []
@@ -166,7 +166,8 @@ class RefusalRecorder:
             return replace(earlier, verdict=DATE_WITHDRAWN)
         return earlier
 
-    def _sign_markers(self, notes: Mapping[bytes, bytes], lookup_ms: int) -> list[Signed]:
+    def sign_markers(self, notes: Mapping[bytes, bytes], lookup_ms: int) -> list[Signed]:
+        """Sign a marker with each id and note. Its validity starts at `lookup_ms`."""
         wallet = self._wallet
         asset = min(wallet.terms.exponents, default="NONE")  # any code is rejected
         drafts = (

@@ -3,18 +3,21 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from tallystick.network.iso20022.messages import Message
+from tallystick.network.iso20022.messages import Message, convert_to_base_version
+from tallystick.network.iso20022.postal_addresses import drop_unstructured_addresses
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.digest import ZERO
 from tallystick.services.books.database.store.approvals import StoredApproval
 from tallystick.services.books.database.store.customer_payments import CustomerPayment
-from tallystick.services.iso.delivery.sender import OutboundPayment
+from tallystick.services.iso.delivery.first_copy import extract_copy_fields
+from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment
 from tallystick.services.iso.payment.customer_check import OutgoingPayment
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.payment_signer import SigningTerms
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.stored_messages import split_subject_ids
+from tallystick.services.personal_data.vault import Vault
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,3 +67,27 @@ class RoutedPayment:
         transaction = self.approval.transaction
         settle_by_ms: int = getattr(transaction, "settle_by_ms", 0)
         return max(transaction.valid_until_ms, settle_by_ms)
+
+
+def verify_evidence(
+    vault: Vault, payment: OutboundPayment, result: interbank_store.Row | DeliveryFailure
+) -> interbank_store.Row | DeliveryFailure:
+    """Return a delivery's result, or a failure if it confirms another message for a used id."""
+    is_exempt = not payment.is_on_ledger
+    if is_exempt or isinstance(result, DeliveryFailure) or _is_copy(vault, result, payment):
+        return result
+    return DeliveryFailure("", "it has acknowledged a different message")
+
+
+def _is_copy(vault: Vault, evidence: interbank_store.Row, payment: OutboundPayment) -> bool:
+    """Return whether the acknowledged message is a copy of this one. A slow bank's response goes to
+    the next message with the same payment id (`delivery.handovers`), which may be a different one.
+    """
+    if (sent := interbank_store.decrypt_payments(vault, [evidence])[0]) is None:
+        return False
+    accepted, own = sent[0].document, convert_to_base_version(payment.message).canonical
+    fields = extract_copy_fields(accepted)
+    if not payment.has_derived_date and fields.date != extract_copy_fields(own).date:
+        return False
+    own = fields.apply(own)
+    return accepted in (own, payment.may_omit_addresses and drop_unstructured_addresses(own))

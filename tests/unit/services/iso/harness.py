@@ -118,7 +118,7 @@ class GatewayHarness:
             reserve_ms=reserve_ms,
             shared_account=self.shared_account,
         )
-        attempts = PaymentAttempts(UnusedIds(), UnusedIds(), self.database, self.vault)
+        attempts = PaymentAttempts(UnusedIds(), UnusedIds(), self.database, self.vault, None)
         parts = WorkerDependencies(
             self.database,
             self.vault,
