@@ -30,7 +30,7 @@ from localnet.production_bank import LISTED, ProductionBank
 from localnet.root_key_safe import RootKeySafe
 from servers import postgres, softhsm
 from servers.server_folder import install_packages
-from tallystick.cli.sandbox.founding import ASSETS
+from tallystick.cli.sandbox import founding
 from tests.e2e.container_engine import HSM_IMAGE, Engine, build_hsm_image
 from tests.e2e.debian_root import ROOT
 from tests.fork_server import ForkServer
@@ -55,7 +55,7 @@ def found_network(network: ProductionNetwork) -> None:
     for name, hsm in (BANK_A, None), (BANK_B, network.hsm):
         safes[name] = RootKeySafe(folder / "ceremony" / name, folder / "offline" / name, hsm)
         network.consortium.root_keys[name] = safes[name].create_keys(1)
-    charter = "--name=pods", *(f"--asset={code}" for code in ASSETS)
+    charter = "--name=pods", *(f"--asset={code}" for code in founding.ASSETS)
     network.consortium.found((CENTRAL_BANK, BANK_A, BANK_B), [CENTRAL_BANK], 1, charter)
     network.banks = [ProductionBank(network.consortium.parties[n], safes[n]) for n in safes]
 
@@ -256,7 +256,7 @@ def network(
     stack.callback(fork_server.close)
     monkeypatch.setattr(subprocess, "_fork_exec", fork_server.fork_exec)
     monkeypatch.setattr(subprocess, "_USE_POSIX_SPAWN", False)
-    for module in (consortium, https_hub):
+    for module in (founding, consortium, https_hub):
         monkeypatch.setattr(module, "HOST", ADDRESS)
     production = ProductionNetwork(Consortium(tmp_path / "network"))
     stack.callback(production.stop)
