@@ -85,6 +85,7 @@ def set_up_banks(network: ProductionNetwork) -> None:
         values = {
             "gateway": f"{ADDRESS}:{bank.gateway_port}",
             "database": f"postgresql://tallystick@{ADDRESS}:{port}/{bank.name}?passfile={passfile}",
+            "fraud_listen": f"127.0.0.1:{bank.fraud_port}",
             "deliver_to": "https",
         }
         if bank is network.bank_b:
