@@ -79,7 +79,7 @@ def test_shard_serves_its_bank_and_adds_another_on_rebuild(
         assert rebuilt.exit_code == 0, rebuilt.output
         network.start_books()
         with network.blocking_wallet("bank-b") as payer:
-            assert len(payer.history(receipts=True)) == 3
+            assert sum(not entry.is_marker for entry in payer.history(receipts=True)) == 3
 
 
 def test_gateway_works_on_shard_restored_from_full_backup(
@@ -114,6 +114,6 @@ def test_gateway_works_on_shard_restored_from_full_backup(
         assert asyncio.run(send_through_gateway("bank-a")) == ["ACSC", "ACSC"]
         assert asyncio.run(fetch_payee_balance(network)) == 2_00
         with network.blocking_wallet("bank-a") as payer:
-            assert len(payer.history(receipts=True)) == 3
+            assert sum(not entry.is_marker for entry in payer.history(receipts=True)) == 3
         with pytest.raises(OperationalError, match=r"needs bank-b, .* has only bank-a"):
             asyncio.run(send_through_gateway("bank-b"))
