@@ -233,7 +233,8 @@ def run_backups(release: Release) -> None:
 
 
 @pytest.fixture
-def stack() -> Iterator[ExitStack]:
+def stack(tmp_path: Path) -> Iterator[ExitStack]:
+    """Stops the processes before pytest deletes their folder."""
     with ExitStack() as exit_stack:
         yield exit_stack
 

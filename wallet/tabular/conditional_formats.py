@@ -1,5 +1,5 @@
 """Finds the rows that a conditional format can strike through (ECMA-376 part 1, 18.3.1.18, and
-Excel's x14 extension). No condition is evaluated. `ods_reader` finds the rules of its own format.
+Excel's x14 extension). No condition is evaluated. `ods_reader` does the same for OpenDocument.
 """
 
 import re
