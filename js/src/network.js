@@ -245,7 +245,7 @@ export class Network {
     if (requestedMs === null) {
       return mayWait
         ? Math.max(maxValidityMs - CLOCK_MARGIN_MS, Math.floor(maxValidityMs / 2))
-        : Math.min(DEFAULT_VALIDITY_MS, maxValidityMs);
+        : Math.min(DEFAULT_VALIDITY_MS, Math.floor(maxValidityMs * 0.99));
     }
     if (Number.isInteger(requestedMs) && requestedMs > 0 && requestedMs <= maxValidityMs) return requestedMs;
     throw new Refused("BAD_FIELD", `validForMs must be a whole number from 1 to ${maxValidityMs}`);

@@ -522,12 +522,17 @@ def _conservative_validity_ms(terms: Terms) -> int:
     return min(VALID_FOR_MS, terms.max_validity_ms // 2)
 
 
-def _compute_deadline_ms(terms: Terms, now_ms: int, valid_for_ms: int | None) -> int:
-    """Return the deadline for ordering a transaction. `valid_for_ms` defaults to `VALID_FOR_MS`,
-    capped at the network's maximum.
+def compute_default_validity_ms(terms: Terms) -> int:
+    """Return `VALID_FOR_MS`, or almost the network's maximum. A node whose clock is slightly
+    behind would refuse the maximum itself.
     """
+    return min(VALID_FOR_MS, terms.max_validity_ms * 99 // 100)
+
+
+def _compute_deadline_ms(terms: Terms, now_ms: int, valid_for_ms: int | None) -> int:
+    """Return the deadline for ordering a transaction."""
     if valid_for_ms is None:
-        valid_for_ms = min(VALID_FOR_MS, terms.max_validity_ms)
+        valid_for_ms = compute_default_validity_ms(terms)
     if not 1 <= valid_for_ms <= terms.max_validity_ms:
         raise Refused(
             RejectReason.TOO_FAR_DEADLINE,

@@ -338,7 +338,7 @@ def _build_instruction(
         settle_by_ms = now_ms + request.capture_within_s * 1_000
     elif review_until is not None:
         settle_by_ms = min(settle_by_ms, instruction_builder.to_deadline_ms(review_until, now_ms))
-    max_validity_ms = min(tx_builder.VALID_FOR_MS, wallet.terms.max_validity_ms)
+    max_validity_ms = tx_builder.compute_default_validity_ms(wallet.terms)
     return instruction_builder.build_instruction(
         wallet.terms,
         build_request_legs(request, wallet.account, amount_minor),

@@ -1,5 +1,6 @@
 """A payment intent either becomes a transaction or is refused before anything is signed."""
 
+from dataclasses import replace
 from decimal import Decimal
 from typing import Any
 
@@ -101,6 +102,14 @@ def test_validity_limit_is_inclusive() -> None:
     assert build_transfer(valid_for_ms=validity_ms).valid_until_ms == NOW_MS + validity_ms
     assert get_refusal_reason(valid_for_ms=validity_ms + 1) is RejectReason.TOO_FAR_DEADLINE
     assert get_refusal_reason(valid_for_ms=0) is RejectReason.TOO_FAR_DEADLINE
+
+
+def test_default_deadline_leaves_a_margin_below_a_short_maximum() -> None:
+    terms = replace(NETWORK.terms, max_validity_ms=90_000)
+    payment = tx_builder.transfer(
+        terms, account=PAYER, creditor=CREDITOR, amount="4.00", asset="USD", id=ID, now_ms=NOW_MS
+    )
+    assert payment.valid_until_ms == NOW_MS + 89_100
 
 
 def test_invalid_fields_are_refused_with_reason() -> None:
