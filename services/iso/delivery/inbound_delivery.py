@@ -299,7 +299,7 @@ class InboundDelivery:
         """
         repeat_search(connection, min(offers))
         requests = {item.row.key: item.request_key for item in offers.values()}
-        keys = offer_store.end_unanswered(connection, requests, self._clock_ms())
+        keys = offer_store.end_unanswered_offers(connection, requests, self._clock_ms())
         interbank_store.mark_unapplied(connection, keys)
         delete_requests(connection, [requests[key] for key in keys])
 

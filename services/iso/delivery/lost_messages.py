@@ -196,7 +196,7 @@ class LostMessages:
         replies = dict(
             zip(keys, await sender.request_resend(bank, [key.id for key in keys]), strict=True)
         )
-        arrived = await self._books.database.read(_find_arrived, keys)
+        arrived = await self._books.database.read(_find_stored_keys, keys)
         for leg in legs:
             message, reply = self._missing[leg], replies[derive_received_key(leg)]
             message.retry_ms = None
@@ -251,7 +251,7 @@ class LostMessages:
             is_held = payments.digest_end.in_([id_suffix(row.digest) for row in batch])
             legs = read_credit_legs(snapshot, self._bank, is_held & payments.request.is_not(None))
             missing = {leg.position for leg in select_without_message(snapshot, self._vault, legs)}
-            stored = _find_arrived(snapshot.connection, list(map(derive_received_key, legs)))
+            stored = _find_stored_keys(snapshot.connection, list(map(derive_received_key, legs)))
             unresolved.update(leg for leg in legs if derive_received_key(leg) not in stored)
             legs = [leg for leg in legs if leg.position not in missing and parse_uetr_id(leg.id)]
             resolved = build_credits(snapshot, self._bank, legs, 0)
@@ -273,7 +273,7 @@ def repeat_search(connection: Connection, position: int) -> None:
         connection.execute(update(CHECKED_POSITION).values(position=min(stored, position) - 1))
 
 
-def _find_arrived(connection: Connection, keys: Sequence[Key]) -> set[Key]:
+def _find_stored_keys(connection: Connection, keys: Sequence[Key]) -> set[Key]:
     """Return the messages that are on record, except offers whose answer is not."""
     offers = fetch_offers(connection, keys)
     unanswered = {key for key, offer in offers.items() if offer.is_unanswered}

@@ -126,7 +126,7 @@ def record_status(
     return [Offer(decode_key(raw), *values) for raw, *values in rows]
 
 
-def end_unanswered(connection: Connection, keys: Iterable[Key], now_ms: int) -> list[Key]:
+def end_unanswered_offers(connection: Connection, keys: Iterable[Key], now_ms: int) -> list[Key]:
     """End those of these offers that are still unanswered, without a status, and return them."""
     statement = _UPDATE_UNANSWERED.where(OFFERS.c.key.in_([key.raw for key in keys]))
     statement = statement.values(ended_ms=now_ms).returning(OFFERS.c.key)

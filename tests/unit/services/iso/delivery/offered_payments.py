@@ -77,9 +77,9 @@ class Payment:
 
     async def investigate(self, *agents, edit=str):
         request = build_investigation(self.uetr, self.deadline_ms - 8_000, *agents)
-        (asked,) = parse_single_message(edit(request)).content.payments
+        (inquiry,) = parse_single_message(edit(request)).content.payments
         await self.birch.index()
-        verdict = await self.birch.books.run_query(self.birch.statuses.find_status, asked)
+        verdict = await self.birch.books.run_query(self.birch.statuses.find_status, inquiry)
         return verdict and verdict.status
 
 

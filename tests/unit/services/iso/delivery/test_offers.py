@@ -364,8 +364,8 @@ async def test_offer_and_its_return_keep_their_own_statuses(banks):
     ):
         finder = SimpleNamespace(find=AsyncMock(return_value=outgoing))
         handler = SimpleNamespace(finder=finder, incoming=banks[1].statuses, reporter=banks[1])
-        (asked,) = parse_single_message(text).content.payments
-        assert (await InquiryHandler._find_status(handler, asked)).status == status
+        (inquiry,) = parse_single_message(text).content.payments
+        assert (await InquiryHandler._find_status(handler, inquiry)).status == status
 
 
 @pytest.mark.parametrize("is_paid", [True, False])
