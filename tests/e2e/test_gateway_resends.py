@@ -1,11 +1,13 @@
 """After a restore, only the message that was paid gets ACSC."""
 
+import asyncio
 import uuid
 from contextlib import asynccontextmanager
 from unittest.mock import AsyncMock
 
 import pytest
 
+from tallystick.services.iso.delivery import handovers
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, unknown_result
 from tallystick.services.iso.payment.payment_signer import PaymentSigner, SigningTerms
@@ -117,3 +119,25 @@ async def test_late_acknowledgement_confirms_no_other_message(restore):
         assert await hub.process_messages() == []
         assert await hub.process_messages() == ["ACSC", "RJCT AM05"]
         assert all(("M-9" in text) == ("AM05" in text) for text in hub.responses)
+
+
+async def test_bank_that_always_responds_late_confirms_the_resend(restore, monkeypatch):
+    async def respond_after_the_pass(bank, payments):
+        async with worker_pass:
+            return await send(bank, payments)
+
+    (paid, other, _), worker_pass, statuses = build_messages(), asyncio.Lock(), []
+    async with restore() as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    monkeypatch.setattr(handovers, "WAIT_PER_MESSAGE_S", 0)
+    async with restore() as hub:
+        sender = hub.gateway.worker._parts.processor._sender
+        send, sender._payments._wait_s = sender._sender.send_payments, 0
+        monkeypatch.setattr(sender._sender, "send_payments", respond_after_the_pass)
+        for text in other, paid:
+            await hub.take(text)
+        for _ in range(8):
+            async with worker_pass:
+                statuses += await hub.process_messages()
+            await asyncio.gather(*sender._payments.running)
+    assert [status for status in statuses if status != "PDNG"] == ["ACSC", "RJCT AM05"]

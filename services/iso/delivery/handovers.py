@@ -20,6 +20,7 @@ from tallystick.services.iso.delivery.sender import (
     OutboundNotice,
     OutboundPayment,
 )
+from tallystick.services.iso.messages.message_ids import deduplication_hash
 from tallystick.services.iso.store.interbank_store import Row
 
 WAIT_S: Final = 2.0
@@ -44,7 +45,7 @@ class TimeLimitedSender:
     def __init__(self, sender: InterbankSender, wait_s: float = WAIT_S) -> None:
         self._sender = sender
         self._payments = _BackgroundCalls[OutboundPayment, Row](
-            wait_s, lambda payment: (payment.payment, payment.payee)
+            wait_s, _derive_result_key, lambda payment: payment.is_on_ledger
         )
         self._notices = _BackgroundCalls[OutboundNotice, None](
             wait_s, lambda notice: (notice.notice, notice.about)
@@ -83,14 +84,29 @@ class TimeLimitedSender:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
+def _derive_result_key(payment: OutboundPayment) -> Hashable:
+    """After a restore, different messages can claim one paid id, and each needs its own result."""
+    content = deduplication_hash(payment.message) if payment.is_on_ledger else None
+    return payment.payment, payment.payee, content
+
+
 class _BackgroundCalls(Generic[M, R]):
     """Tracks requests to other banks' gateways for one kind of message, including slow requests
     that continue in the background.
 
     `M` is the message type. The result of each message is an `R` or a `DeliveryFailure`.
+
+    A message that `is_repeated` in every pass keeps its late result, unless that is a temporary
+    failure. It would otherwise always take the one call that a slow bank gets.
     """
 
-    def __init__(self, wait_s: float, get_key: Callable[[M], Hashable]) -> None:
+    def __init__(
+        self,
+        wait_s: float,
+        get_key: Callable[[M], Hashable],
+        is_repeated: Callable[[M], bool] = lambda _: False,
+    ) -> None:
+        self._is_repeated = is_repeated
         self._wait_s = wait_s
         self._get_key = get_key
         self.running: set[asyncio.Future[list[R | DeliveryFailure]]] = set()
@@ -113,8 +129,13 @@ class _BackgroundCalls(Generic[M, R]):
         extra_s = await self._wait_for_busy_bank(bank, keys)
         now_s = time.monotonic()
         self._results = {key: entry for key, entry in self._results.items() if entry[0] > now_s}
-        results = {key: self._results.pop(key)[1] for key in keys if key in self._results}
-        unsent = {key: item for key, item in zip(keys, messages, strict=True) if key not in results}
+        unsent = dict(zip(keys, messages, strict=True))
+        results = {key: self._results[key][1] for key in keys if key in self._results}
+        for key, result in results.items():
+            message = unsent.pop(key)
+            is_temporary = isinstance(result, DeliveryFailure) and not result.is_final
+            if is_temporary or not self._is_repeated(message):
+                del self._results[key]
         if unsent and bank not in self._overdue.values():
             task = asyncio.ensure_future(call(list(unsent.values())))
             self.running.add(task)

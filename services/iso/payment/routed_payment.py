@@ -80,8 +80,8 @@ def verify_evidence(
 
 
 def _is_copy(vault: Vault, evidence: interbank_store.Row, payment: OutboundPayment) -> bool:
-    """Return whether the acknowledged message is a copy of this one. A slow bank's response goes to
-    the next message with the same payment id (`delivery.handovers`), which may be a different one.
+    """Return whether the acknowledged message is a copy of this one. A bank responds by payment id,
+    which different messages can share after a restore.
     """
     if (sent := interbank_store.decrypt_payments(vault, [evidence])[0]) is None:
         return False
