@@ -317,7 +317,7 @@ class BankChecks:
     def check_files(self) -> Iterator[Result]:
         """Check for root keys, disabled controls, an unfinished set-up and expiring credentials."""
         if root_keys := list_root_key_files(self._folder.path):
-            message = f"They are still on this machine: {', '.join(map(str, root_keys))}."
+            message = f"These local files may hold them: {', '.join(map(str, root_keys))}."
             remedy = "Move them offline: no service or daily task needs them."
             yield (), warning_finding("root keys", message, remedy)
         else:

@@ -167,5 +167,5 @@ def _plan_file(
     if removed := [name for name, value in edits.items() if value is None]:
         description += f" This removes {', '.join(removed)}."
     if text and context.folder.gateway_config.exists():
-        context.warn("Restart the services, so that they use their changed settings.")
+        context.warn("Restart the services for their new settings, unless `bank run` runs them.")
     return [Change(description, write)], tomllib.loads(new_text)

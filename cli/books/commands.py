@@ -49,7 +49,7 @@ _SCREENING_RESTORED = (
     "Warning: no payment is attested as clear until you import every sanctions list again. First"
     " repeat the freezes of hub customers, and add the payees, that are newer than the backup."
     " Every cleared hit is open again, and its payments wait for your officers. Check the blocked"
-    " amounts with `tallystick fraud screening payments`."
+    " amounts with `tallystick fraud screening payments --bank BANK`."
 )
 _GAP_RISK = (
     "Warning: the books cannot tell which ids were used in a gap. Once you accept it, a payment that"

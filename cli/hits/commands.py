@@ -352,7 +352,8 @@ def _decide_hit(
         return
     typer.echo(escape_controls(f"{state}: {hit.screened_name} ({hit.lists}), case {hit.case}"))
     typer.echo(
-        f"{_CONSEQUENCES[state]}, in the case or as `tallystick fraud screening payments` shows."
+        f"{_CONSEQUENCES[state]}, in the case or as "
+        "`tallystick fraud screening payments --bank BANK` shows."
     )
     if state == "confirmed" and no_freeze_reason is None and hit.unfrozen_accounts:
         typer.echo("The fraud service now freezes the accounts. Check with `tallystick hits show`.")

@@ -73,7 +73,7 @@ from tallystick.wallet.core.tx_builder import Terms
 
 EARLIER_ATTEMPT_HINT: Final = (
     "This is the outcome of an earlier attempt; nothing was sent now. An id can be used only "
-    "once. Fix the cause, then run the command with a new --id or without one."
+    "once. Fix the cause, then create the transaction again with a new id."
 )
 YES_NO: Final = {True: "yes", False: "no"}
 _DERIVED_ID_ACTIONS: Final = ("capture", "void")
