@@ -9,7 +9,7 @@ import shutil
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from itertools import count, product
 from pathlib import Path
@@ -24,6 +24,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.transactions import Transfer
 from tallystick.services.books.app.http_server import PaymentSubmitter
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
 from tallystick.services.books.database.read_snapshot import Books
@@ -38,6 +39,7 @@ from tallystick.services.books.people.personal_records import KINDS
 from tallystick.services.iso.payment import payment_processor
 from tallystick.services.iso.payment.approval_requests import status_for_approval
 from tallystick.services.iso.payment.duplicate_check import unknown_result
+from tallystick.services.iso.payment.payment_signer import PaymentSigner
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.store.stored_messages import split_subject_ids
@@ -411,6 +413,27 @@ async def test_final_status_survives_any_crash_or_restore(net, gateway_dir, monk
     assert steps >= 5, "the test no longer intercepts the gateway's steps"
     for backup_index in range(len(run.backups) - 1):
         await run_once(steps, backup_index)
+
+
+async def test_only_the_approved_message_is_settled_after_a_restore(net, gateway_dir, monkeypatch):
+    async def choose_transfer(*args):
+        return replace(await compute_terms(*args), may_hold=False, queue=None)
+
+    compute_terms, empty_backup = PaymentSigner.compute_terms, back_up_store(gateway_dir)
+    monkeypatch.setattr(PaymentSigner, "compute_terms", choose_transfer)
+    uetr, balance = str(uuid.uuid4()), await fetch_payee_balance(net)
+    async with run_waiting_gateway(gateway_dir) as hub:
+        treasurer = Treasurer(net, hub)
+        view = await treasurer.approve(await send_large(treasurer, uetr))
+        assert isinstance(view.stored.transaction, Transfer)
+        assert await hub.process_messages() == ["ACSC"]
+    restore_store(empty_backup)
+    paid = build_message(uetr, amount="3.00")
+    other = paid.replace("Boulangerie", "Boucherie").replace("M-1", "M-9")
+    async with run_waiting_gateway(gateway_dir) as hub:
+        assert await hub.answers(other) == ["RJCT AM05"]
+        assert await hub.answers(paid) == ["ACSC"]
+    assert await fetch_payee_balance(net) == balance + 300
 
 
 async def send_unfunded(hub: GatewayDriver, uetr: str, amount: str) -> None:

@@ -41,8 +41,9 @@ def assert_retries_are_refused(s: Scenario, original: Instruction) -> None:
 
 @pytest.mark.parametrize("days", [0, 3, 29])
 @pytest.mark.parametrize("waits", [AUTHORIZED, COMMITTED, HELD])
-def test_retry_at_any_step_pays_once(waits: str, days: int) -> None:
-    s = Scenario(5)
+@pytest.mark.parametrize("level", [5, 9])
+def test_retry_at_any_step_pays_once(level: int, waits: str, days: int) -> None:
+    s = Scenario(level)
     s.pending_ms = 30 * DAY_MS
     terms = 1, [s.leg(s.alice, s.bob, 100), s.leg(s.bob, s.alice, 1, "JPY")], s.now_ms + 30 * DAY_MS
     original = {

@@ -136,7 +136,13 @@ def test_bank_pays_through_fallback_and_replaces_its_validator_alone(
 
         other_bank = wallet.wallet.terms.root_account(1).hex()
         assert network.get_status_at_host("books", "/v1/blocks?from=1") == 200
+        own = wallet.wallet.account.hex()
+        holder = "--subject=shop", "--participant=b", f"--account={own}", f"--account={other_bank}"
+        customer = run("network", "token", network.folder, *holder, "--scope=read:accounts")
+        (network.folder / "tokens/shop.jwt").write_text(customer.strip())
+        assert network.get_status_at_host("shop", f"/v1/accounts/{own}") == 200
         for token, path in (
+            ("shop", f"/v1/accounts/{other_bank}"),
             ("b", "/v1/blocks?from=1"),
             ("books", f"/v1/accounts/{other_bank}"),
             ("books", "/v1/why-stalled"),
