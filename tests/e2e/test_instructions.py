@@ -42,6 +42,7 @@ from tallystick.wallet.core.payment_request import Share
 from tallystick.wallet.history.entries import LineAnswer
 from tallystick.wallet.history.receipt_checks import verify_history_line
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
+from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 GUIDES = Path(__file__).resolve().parents[2] / "docs/guides"
 HIGH_LIMITS = {"one_payment": "9000000.00", "in_24_hours": "90000000.00"}
@@ -563,6 +564,9 @@ def test_cli_authorizes_captures_splits_and_settles_deal(
     (listed,) = run_cli("deal", "list", "--awaiting-me", bank="bank-b")["deals"]
     assert run_cli("deal", "commit", listed["deal"], bank="bank-b")["outcome"] == "settled"
     assert run_cli("deal", "status", our_terms, bank="bank-a")["state"] == "settled"
+    with net.blocking_wallet("bank-a") as wallet:
+        wallet.balance(confirmed=True)
+        wallet.history(limit=1)  # waits until the books service has the balance's block
     history = run_cli("account", "history", bank="bank-a", as_json=False)
     assert "95.00 captured" in history
     assert "1.00 paid from" in history

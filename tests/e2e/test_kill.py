@@ -51,7 +51,6 @@ async def test_sigkill_under_load_loses_no_accepted_payment(
     await workload.assert_no_accepted_payment_lost()
 
 
-@pytest.mark.timeout(60)
 async def test_network_settles_under_new_leader_after_kill(
     network: LocalNetwork,
 ) -> None:

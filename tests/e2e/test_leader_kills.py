@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import LocalNetwork
+from localnet.network import LocalNetwork, wait_until
 from localnet.payers import PaymentClients
 from tests.selection import mark_long_after
 
@@ -42,7 +42,9 @@ async def test_repeated_leader_kills_lose_no_accepted_payment(
                 (workload.submit_batches_until_stopped, workload.settle_payments_until_stopped),
             )
         ]
+        await wait_for_settlement(workload)  # a gap is measured between two settlements
         kill_times = await kill_leaders(network, kills)
+        await wait_for_settlement(workload)
         stop.set()
         await asyncio.gather(*payers)
 
@@ -59,6 +61,11 @@ async def test_repeated_leader_kills_lose_no_accepted_payment(
         await asyncio.to_thread(network.stop)
 
 
+async def wait_for_settlement(workload: PaymentClients) -> None:
+    count = len(workload.settled_at)
+    await asyncio.to_thread(wait_until, lambda: len(workload.settled_at) > count, "nothing settles")
+
+
 async def kill_leaders(network: LocalNetwork, kills: int) -> list[float]:
     """Kill the leader repeatedly, restarting each before the next kill, and return the kill
     times.
@@ -72,7 +79,6 @@ async def kill_leaders(network: LocalNetwork, kills: int) -> list[float]:
         await asyncio.sleep(DOWN_S)
         await asyncio.to_thread(network.start, leader)
         await asyncio.to_thread(network.wait_ready, leader)
-    await asyncio.sleep(1.0)
     return kill_times
 
 

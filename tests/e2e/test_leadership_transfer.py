@@ -66,10 +66,8 @@ async def test_leader_transfers_leadership_before_graceful_stop(
     network: RunningNetwork, handover_results: list[bool]
 ) -> None:
     """No timeout is needed: the old leader already follows the new one when it disconnects."""
-    old_leader = await asyncio.to_thread(wait_for_leader, network)
-    old_leader_driver = network.node(old_leader).driver
-    view = old_leader_driver.status().view
-    bank = next(name for name in network.running if name != old_leader)
+    first_leader = await asyncio.to_thread(wait_for_leader, network)
+    bank = next(name for name in network.running if name != first_leader)
     async with (
         network.wallet("central-bank") as issuer,
         network.wallet(bank) as payer,
@@ -81,6 +79,10 @@ async def test_leader_transfers_leadership_before_graceful_stop(
         await asyncio.gather(
             *(send_payments(wallet, payee, PAYMENTS) for wallet in (payer, second_payer))
         )
+        # On a busy machine, the leader may have changed during these payments.
+        old_leader = await asyncio.to_thread(wait_for_leader, network)
+        old_leader_driver = network.node(old_leader).driver
+        view = old_leader_driver.status().view
         payment_tasks = [
             asyncio.create_task(send_payments(wallet, payee, PAYMENTS))
             for wallet in (payer, second_payer)

@@ -105,7 +105,7 @@ def wait_for_epoch(network: LocalNetwork, epoch: int, names: list[str]) -> None:
     deadline = time.monotonic() + TIMEOUT_S
     epochs: list[object] = []
     while time.monotonic() < deadline:
-        with suppress(ConnectionError):
+        with suppress(ConnectionError, TimeoutError):
             epochs = [network.status(name)["epoch"] for name in names]
         if epochs == [epoch] * len(names):
             return

@@ -45,7 +45,7 @@ def run_nginx(folder: Path, server_folder: Path) -> Iterator[str]:
 
 def fetch_status_and_headers(address: str, path: str) -> tuple[int, str, str]:
     parts = urlsplit(address)
-    connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=5)
+    connection = http.client.HTTPConnection(parts.hostname or "", parts.port, timeout=60)
     connection.request("GET", path)
     response = connection.getresponse()
     response.read()

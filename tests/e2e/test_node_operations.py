@@ -110,6 +110,8 @@ def test_reload_applies_peer_change_and_ignores_invalid_config(
         network.running[BANK].process.send_signal(signal.SIGHUP)
         wait_until_true(lambda: 3 in network.status(BANK)["peers_up"])
         assert network.fetch_metrics(BANK)["tallystick_configuration_usable"] == 1
+        log = network.running[BANK].log
+        wait_until_true(lambda: "configuration read again" in log.read_text())
         reload_events = [
             event
             for event in read_log_events(network, BANK)

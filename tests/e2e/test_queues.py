@@ -24,6 +24,7 @@ from tallystick.network.wire.transactions.queues import date_to_number
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.history.business_closes import fetch_early_closes
+from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 GUIDE = (Path(__file__).resolve().parents[2] / "docs/guides/manage-liquidity.md").read_text("utf-8")
 
@@ -206,16 +207,18 @@ async def test_late_payment_and_calendar_conflict_give_clear_errors(net: Running
 async def test_day_close_rejects_queued_payment_and_ends_period(
     net: RunningNetwork,
 ) -> None:
-    now = datetime.now(UTC)
-    day = BusinessDay(date_to_number(now.date()), 1, *[round(now.timestamp() * 1_000) + 6_000] * 3)
     policy = {
         "asset": [{"code": "CHF", "issuer": "central-bank", "supply_cap": "100.00"}],
         "limit": [{"asset": "CHF", "tier": 3, "one_payment": "50.00", "in_24_hours": "50.00"}],
     }
     async with net.wallet("central-bank") as issuer:
         assert await issuer.change(policy)
-        assert await issuer.set_calendar(await issuer.plan_calendar("CHF", [day]))
         assert await issuer.issue(issuer.account, "5", "CHF")
+        now = datetime.now(UTC)
+        day = BusinessDay(
+            date_to_number(now.date()), 1, *[round(now.timestamp() * 1_000) + 6_000] * 3
+        )
+        assert await issuer.set_calendar(await issuer.plan_calendar("CHF", [day]))
         unfunded = await issuer.queue_payment(net.account("bank-a"), "6", "CHF")
         assert (
             get_reason_code(await issuer.wait_for_outcome(unfunded, timeout_s=30))

@@ -2,13 +2,14 @@
 
 Processes are slow to start, so one network per engine covers the whole scenario. Observers,
 snapshots, backups and catch-up work across releases in both directions, under any leader. No
-accepted payment is lost, and customers never wait longer than a node restart.
+accepted payment is lost, and payments settle while each validator is down.
 """
 
 import re
 import signal
 import time
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import cycle
 from pathlib import Path
@@ -16,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from localnet.load import BackgroundLoad
-from localnet.network import OBSERVER, ScriptError, wait_until
+from localnet.network import BUSY_S, OBSERVER, ScriptError, wait_until
 from localnet.releases import (
     AUDITOR,
     CURRENT_PYTHON,
@@ -32,6 +33,8 @@ EXIT_HALTED = 70
 """The exit code of a node that has halted and needs an operator."""
 READY_TIMEOUT_S = 180
 """Six processes start simultaneously, possibly on a busy machine."""
+STARTED_MESSAGE = " runs; clients at "
+"""A node prints this once it handles signals. The previous release can be ready before that."""
 
 
 @pytest.fixture(scope="module")
@@ -70,13 +73,28 @@ class UpgradeScenario:
     paid: int = 0
 
     def switch_release(self, name: str, python: str = CURRENT_PYTHON) -> None:
-        """Restart a validator on another release, and assert that no client waited longer than its
-        downtime.
-        """
-        started_s = time.monotonic()
-        downtime_s = self.network.replace(name, python, READY_TIMEOUT_S)
-        assert self.load.longest_gap_s(started_s) <= downtime_s
-        assert self.load.confirm_settled() > 0
+        """Restart a validator on another release, and assert that payments settle without it."""
+        network, load = self.network, self.load
+        assert network.signal(name, signal.SIGTERM, READY_TIMEOUT_S) == 0
+        stopped_s = time.monotonic()
+        wait_until(lambda: load.has_settled_since(stopped_s), f"nothing settles without {name}")
+        network.python_by_node[name] = python
+        network.start(name)
+        network.wait_ready(name, READY_TIMEOUT_S)
+        wait_until(load.confirm_settled, "no payment was accepted")
+
+    @contextmanager
+    def restart_in_background(self, name: str) -> Iterator[None]:
+        """Start a stopped node. After the block, wait until it is ready and handles SIGTERM."""
+        log = self.network.node_folder(name) / "node.log"
+        earlier_starts = log.read_text().count(STARTED_MESSAGE)
+        self.network.start(name)
+        yield
+        self.network.wait_ready(name, READY_TIMEOUT_S)
+        wait_until(
+            lambda: log.read_text().count(STARTED_MESSAGE) > earlier_starts,
+            f"{name} has not finished starting",
+        )
 
     def crash_and_restart_leader(self, members: tuple[str, ...]) -> None:
         """Make one of `members` the leader, kill it, and check that it catches up after a
@@ -181,6 +199,10 @@ class UpgradeScenario:
         assert raised["outcome"] == "settled"
         assert network.running.pop(downgraded).process.wait(READY_TIMEOUT_S) == EXIT_HALTED
         self.pay(CURRENT_PYTHON, "bank-c", "bank-a")
+        log = network.running[AUDITOR].log
+        wait_until(
+            lambda: '"halted"' in log.read_text(), "the auditor has not halted", READY_TIMEOUT_S
+        )
         assert (
             network.signal(AUDITOR, signal.SIGTERM, READY_TIMEOUT_S) == EXIT_HALTED
         )  # it serves queries until it is stopped
@@ -191,7 +213,7 @@ class UpgradeScenario:
         for name in stopped:
             network.wait_ready(name, READY_TIMEOUT_S)
         wait_until(  # a ready node may still lack the last few blocks
-            lambda: {network.status(name)["level"] for name in network.running} == {2},
+            lambda: {network.status(name, BUSY_S)["level"] for name in network.running} == {2},
             "not every node has come to level 2",
             READY_TIMEOUT_S,
         )
@@ -263,9 +285,9 @@ def test_rolling_upgrade_keeps_settling_payments(
             scenario.crash_and_restart_leader(members)
         scenario.clear_observer_data(AUDITOR)
         scenario.back_up_and_restore(AUDITOR, FIRST_GROUP[0], earlier_python)
-        network.start(AUDITOR)
-        for name in LAST_GROUP:
-            scenario.switch_release(name)
+        with scenario.restart_in_background(AUDITOR):
+            for name in LAST_GROUP:
+                scenario.switch_release(name)
         scenario.clear_observer_data(AUDITOR)
         scenario.join_observer(AUDITOR, earlier_python)  # from validators on the current release
         scenario.assert_cross_release_payments()

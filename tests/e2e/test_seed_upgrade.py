@@ -22,6 +22,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.commands import run_command_line
 from tests.e2e.credentials import http_get
+from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 
 @pytest.fixture

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
+from tallystick.testing import free_base_port
 
 pytestmark = pytest.mark.real_exec
 
@@ -19,8 +20,7 @@ def test_service_is_healthy_until_sigterm(tmp_path: Path, service: str) -> None:
     create_network(NetworkPlan(tmp_path / "net", members=1, banks=1), 1_767_600_000_000)
     with socket.socket() as broker:  # bound but not listening, so the relay keeps retrying
         broker.bind(("127.0.0.1", 0))
-        with socket.create_server(("127.0.0.1", 0)) as probe:
-            port = probe.getsockname()[1]
+        port = free_base_port(1)
         lines = ['books = "net/books/books.toml"', f'listen = "127.0.0.1:{port}"']
         if service == "relay":
             lines.append(f'brokers = ["127.0.0.1:{broker.getsockname()[1]}"]')

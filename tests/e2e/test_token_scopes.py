@@ -16,6 +16,7 @@ from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.credentials import issue_bound_token
 from tests.security.raw_client import RawHttpsClient
 from tests.unit.wallet.cli_harness import make_wallet_app
+from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 
 @pytest.fixture(scope="module")

@@ -11,17 +11,17 @@ import pytest
 
 import javascript
 import verifier
-from localnet.network import BUSY_S, LocalNetwork
+from localnet.network import LocalNetwork
 from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.webhooks import delivery
 from tallystick.testing import running_network
-from tallystick.wallet.transport.endpoints import PATIENCE
 from tests.lifecycle.clients import WebhookReceiver
 from tests.lifecycle.gateway import PacsSender
 from tests.lifecycle.harness import ISSUER, PAYEE_BANK, PAYER_BANK, LifecycleHarness, Site
 from tests.lifecycle.histories import History
 from tests.lifecycle.readers import READERS, http_books_balance
 from tests.lifecycle.senders import CliSender, Erc20Sender, HttpSender, NpmSender, SdkSender, Sender
+from tests.wallet_timeouts import extend_timeouts
 
 Senders = Mapping[str, type[Sender]]
 
@@ -41,6 +41,7 @@ READER_SENDER = "sdk"
 def run_histories(folder: Path, histories: Sequence[History]) -> Iterator[LifecycleHarness]:
     """Start a network in `folder`, and play every history through every sender that supports it."""
     with ExitStack() as stack:
+        extend_timeouts(stack)
         parameters = Parameters(window_ms=1_000)
         net = stack.enter_context(running_network(folder, 1, "pbft", parameters, latest_level=True))
         files, keys = LocalNetwork(folder), folder / "books" / "keys"
@@ -55,13 +56,6 @@ def run_histories(folder: Path, histories: Sequence[History]) -> Iterator[Lifecy
         harness.prepare_network()
         harness.run_histories(histories, create_senders(harness, SENDERS), READER_SENDER)
         yield harness
-
-
-def extend_timeouts(stack: ExitStack) -> None:
-    """Let wallets wait for a busy machine. With only one node, they cannot turn to another."""
-    for name in ("connect_s", "answer_s"):
-        stack.callback(object.__setattr__, PATIENCE, name, getattr(PATIENCE, name))
-        object.__setattr__(PATIENCE, name, BUSY_S)  # The default argument is a frozen instance.
 
 
 def create_senders(harness: LifecycleHarness, classes: Senders) -> dict[str, Sender]:

@@ -146,8 +146,12 @@ def test_drained_node_gets_no_connections_until_restored(
     send_requests()
     assert count_connections() == before
     balancer.admin.return_to_service(name)
-    send_requests()
-    assert count_connections() > before
+
+    def has_new_connections() -> bool:
+        send_requests()  # HAProxy chooses at random among the ready nodes
+        return count_connections() > before
+
+    wait_until(has_new_connections, "the restored node gets no connections")
 
 
 async def test_refusal_through_balancer_is_confirmed_by_two_validators(
@@ -179,7 +183,7 @@ def request_health(port: int) -> http.client.HTTPSConnection:
     """Make one request through the load balancer and return the open connection."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    client = http.client.HTTPSConnection("127.0.0.1", port, timeout=10, context=context)
+    client = http.client.HTTPSConnection("127.0.0.1", port, timeout=BUSY_S, context=context)
     client.request("GET", "/healthz")
     assert client.getresponse().read()
     return client
@@ -333,7 +337,7 @@ async def test_stream_is_unbuffered_and_survives_config_reload(
         external_banks.open_wallet("bank-d") as payee,
     ):
         outcome = await issuer.issue(payee.account, "3.00", "USD")
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(BUSY_S):
         await reader.readuntil(outcome.reference.id.hex().encode())
     writer.close()
 

@@ -96,7 +96,7 @@ async def fill_cache(server: RedisServer, books: Books) -> list[object]:
     """Empty Redis, fill it through a first reader, and return that reader's responses."""
     server.command("flushall")
     responses = await CachingReader(books, server.url).fetch_responses()
-    wait_until(lambda: server.command("dbsize") == "4", "Redis has not got all answers", 10.0)
+    wait_until(lambda: server.command("dbsize") == "4", "Redis has not got all answers")
     return responses
 
 
@@ -152,7 +152,7 @@ async def test_books_service_responds_when_redis_is_full_frozen_or_down(
     server.command("config", "set", "maxmemory", "1")
     full_reader = CachingReader(books, server.url)
     assert await full_reader.fetch_responses() == responses
-    wait_until(lambda: full_reader.get_counter("errors"), "nobody said that Redis is full", 10.0)
+    wait_until(lambda: full_reader.get_counter("errors"), "nobody said that Redis is full")
     server.command("config", "set", "maxmemory", "64mb")
     monkeypatch.setattr(RedisAddress, "create_client", PRODUCTION_CLIENT)
     ((_, pid),) = server.kept.iter_processes()
