@@ -29,6 +29,7 @@ from tallystick.cli.bootstrap.network_init import BANK_BOOKS
 from tallystick.server.http.middleware import ROUTE_TABLE
 from tallystick.services.books.web.request_context import WEB_DEPENDENCIES
 from tallystick.services.books.web.sessions import CSRF_COOKIE, SESSION_COOKIE
+from tests.pauses import ignore_process_pauses
 from tests.security.access_table import ACCESS, BODIES, FORM_FIELDS, PAGES
 from tests.security.two_histories import (
     FOURTH,
@@ -303,7 +304,7 @@ async def read_body(response: aiohttp.ClientResponse) -> bytes:
     if response.content_type != "text/event-stream":
         return await response.read()
     body = b""
-    with suppress(TimeoutError):
+    with ignore_process_pauses(), suppress(TimeoutError):
         while event := await asyncio.wait_for(response.content.readuntil(b"\n\n"), STREAM_IDLE_S):
             body += b"" if event.startswith(b":") else event
     return body

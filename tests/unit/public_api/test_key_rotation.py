@@ -24,6 +24,7 @@ from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tests.unit.public_api.validator_commands import (
     PARAMETERS,
     get_config,
+    read_epochs,
     rotate,
     run_cli,
     wait_for_epoch,
@@ -140,7 +141,9 @@ def test_rotation_with_approval_file_finishes_on_second_run(
     rotate(network, "bank-d", "--approvals", approval)
     assert list_staged_files(network, "bank-d") == ["checkpoint.key.next", "vote.key.next"]
     assert run_cli(network, "bank-d", "approval", "sign", approval)[0] == 0
+    epoch = max(read_epochs(network, *network.running))
     assert run_cli(network, "bank-d", "approval", "send", approval)[0] == 0
+    wait_for_epoch(network, epoch + 1, *network.running)  # the next command may query any node
 
     offline_key = tmp_path / "offline.json"
     assert rotate(network, "bank-d", "--keystore", offline_key)[0] == 0

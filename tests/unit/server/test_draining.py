@@ -13,6 +13,7 @@ from tallystick.server.http import readiness
 from tallystick.server.http.error_responses import NODE_ERROR_STYLE
 from tallystick.server.http.https_server import ApiServer
 from tallystick.server.http.middleware import MIDDLEWARE, MiddlewareDependencies
+from tests.pauses import ignore_process_pauses
 
 
 async def test_stop_drains_requests(monkeypatch):
@@ -51,8 +52,9 @@ async def test_stop_drains_requests(monkeypatch):
         poll = asyncio.create_task(client.get("/poll"))
         upload = asyncio.create_task(client.post("/upload", data=send_slowly()))
         assert {await arrivals.get(), await arrivals.get()} == {"/poll", "/upload"}
-        stopping = asyncio.create_task(server.stop(60))
-        response = await client.get("/readyz?scope=instance")
+        with ignore_process_pauses():  # the request must arrive within the drain delay
+            stopping = asyncio.create_task(server.stop(60))
+            response = await client.get("/readyz?scope=instance")
         assert (await response.json())["missing"] == [readiness.SHUTTING_DOWN]
         assert (response.status, response.headers["Connection"]) == (503, "close")
         assert (await poll).status == 200

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from os import urandom
 from pathlib import Path
 
+import pytest
 from sqlalchemy import Connection, select
 
 from tallystick.services.books.compliance.alerts.store import decrypt_alert_details
@@ -111,7 +112,10 @@ async def screening_bank(
     books.vault = vault = Vault(open_key_database("sqlite:///people-keys.sqlite", folder))
     await database.write_durably(pair_with_key_database, vault)
     try:
-        yield ScreeningBank(ledger, books, vault)
+        with pytest.MonkeyPatch.context() as patch:
+            # Tests read a hit's alert as soon as they have the result.
+            patch.setattr("tallystick.services.fraud.screening.screener.RECORDING_WAIT_S", 60)
+            yield ScreeningBank(ledger, books, vault)
     finally:
         vault.close()
 
