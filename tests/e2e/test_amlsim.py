@@ -225,13 +225,15 @@ async def test_replayed_graph_balances_match_reference_model(
         settled = 0
         for wave in split_into_waves(payments):
             settled += await ledger.submit_wave(wave)
+        roots = await asyncio.to_thread(
+            network.wait_for_same_state, [*network.members, "regulator"]
+        )
         balances = await ledger.fetch_balances()
     finally:
         await ledger.close()
     assert settled == expected_settled
     assert balances == expected
     assert sum(balances.values()) == sum(opening.values())
-    roots = await asyncio.to_thread(network.wait_for_same_state, [*network.members, "regulator"])
     assert len(set(roots.values())) == 1
 
 

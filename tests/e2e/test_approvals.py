@@ -68,9 +68,8 @@ def test_multisig_account_pays_only_at_threshold(network: LocalNetwork, tmp_path
     assert (
         run_cli_json(network, "approval", "send", str(request), *bank_args)["outcome"] == "settled"
     )
-    assert run_cli_json(network, "account", "balance", company, *bank_args)["balances"] == {
-        "USD": "0.50"
-    }
+    balance = run_cli_json(network, "account", "balance", company, "--confirmed", *bank_args)
+    assert balance["balances"] == {"USD": "0.50"}
 
 
 def _run_cli_failing(network: LocalNetwork, *args: str) -> str:

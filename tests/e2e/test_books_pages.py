@@ -235,6 +235,7 @@ def test_expired_session_replaces_page_with_sign_in(browser: Browser, pages: Pag
     tab.goto(page_url(pages, "/compliance"))
     tab.fill("#token", pages.supervisor)
     tab.click("main button")
+    tab.wait_for_url(page_url(pages, "/compliance"))
     try:
         pages.clock.ms += 3_600_000
         tab.wait_for_url(re.compile("/sign-in"), timeout=60_000)

@@ -114,6 +114,7 @@ def test_gateway_works_on_shard_restored_from_full_backup(
         assert asyncio.run(send_through_gateway("bank-a")) == ["ACSC", "ACSC"]
         assert asyncio.run(fetch_payee_balance(network)) == 2_00
         with network.blocking_wallet("bank-a") as payer:
+            payer.balance(confirmed=True)  # makes `history` wait for the latest block
             assert sum(not entry.is_marker for entry in payer.history(receipts=True)) == 3
         with pytest.raises(OperationalError, match=r"needs bank-b, .* has only bank-a"):
             asyncio.run(send_through_gateway("bank-b"))

@@ -102,7 +102,7 @@ class Parties:
                     return [int(entry.amount * 100) for entry in entries if entry.moved] == amounts
                 return False
 
-            wait_until(has_entries, f"the books of {name} lack {amounts}", 30)
+            wait_until(has_entries, f"the books of {name} lack {amounts}", BUSY_S)
 
 
 @pytest.fixture

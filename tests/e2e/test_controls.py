@@ -205,9 +205,13 @@ async def _wait_for_finding_amounts(net: RunningNetwork, bank: str, count: int) 
             await asyncio.sleep(0.25)
 
 
-def test_payer_can_cancel_overdue_hold_before_expiry_sweep(net: RunningNetwork) -> None:
-    net.raise_to_latest_level()
-    with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
+def test_payer_can_cancel_overdue_hold_before_expiry_sweep(tmp_path: Path) -> None:
+    parameters = Parameters(window_ms=3_600_000)  # the sweep runs at the end of each window
+    with (
+        running_network(tmp_path / "net", 1, parameters=parameters, latest_level=True) as net,
+        net.blocking_wallet("central-bank") as governor,
+        connect_new_customer(net) as payer,
+    ):
         assert governor.change({"limit": [REVIEWED]})
         held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)
         assert isinstance(held, Interim)

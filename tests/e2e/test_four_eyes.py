@@ -422,6 +422,7 @@ def open_tab(browser: Browser, treasury: Treasury, person: str, viewport: Any, p
 
 
 def check_layout(tab: Page, screenshot: Path) -> None:
+    tab.wait_for_load_state()
     tab.screenshot(path=screenshot, full_page=True)
     assert tab.evaluate("document.documentElement.scrollWidth <= window.innerWidth"), tab.url
     assert not AXE.exists() or find_axe_violations(tab) == []
