@@ -93,6 +93,7 @@ E2E_STAGES = {
     "lifecycle": ("tests/lifecycle",),
     "load": tuple(f"tests/e2e/test_{name}.py" for name in _LOAD_TESTS),
     "chaos": (CHAOS_TESTS,),
+    "screening": ("tests/e2e/test_screen*", "tests/unit/scripts/test_end_to_end_bench.py"),
 }
 UNIT_STAGES = {
     "pages": ("tests/unit/services/books/web",),
@@ -165,7 +166,7 @@ def plan_full_run(pytest_args: Sequence[str], with_e2e: bool, is_long: bool) -> 
     e2e = list(E2E_STAGES) if with_e2e else []
     checks = [] if is_long else _list_static_checks(LOW_PRIORITY)
     # The chaos network takes half a core while it idles, so it costs less if it ends sooner.
-    alone = [name for name in e2e if name in ("production", "chaos")]
+    alone = [name for name in e2e if name in ("production", "chaos", "screening")]
     priority = LOW_PRIORITY if is_long else IDLE_PRIORITY
     return Plan(
         before_queue=build_stages(alone),

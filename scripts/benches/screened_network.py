@@ -140,7 +140,7 @@ class BenchBank:
 
 def wait_for_fraud_service(network: LocalNetwork, port: int) -> None:
     """Wait until the service reaches every validator and has scored all payments so far."""
-    height = network.status(network.members[0], BUSY_S)["height"]
+    height = network.status(network.members[0])["height"]
 
     def is_ready() -> bool:
         url = f"http://127.0.0.1:{port}"

@@ -247,7 +247,7 @@ class RecoveryDemo(Demo):
         self.expect(missing_count, 0, claim, "receipts_lost")
         height = max(receipt.block.header.height for receipt in self.receipts)
         wait_until(
-            lambda: self.network.status(BOOKS, BUSY_S)["height"] >= height,
+            lambda: self.network.status(BOOKS)["height"] >= height,
             f"the books service did not reach block {height}",
             BUSY_S,
         )

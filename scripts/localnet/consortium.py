@@ -114,7 +114,7 @@ class Party(LocalNetwork):
 
     def fetch_status(self) -> dict[str, Any]:
         """Return the status of the party's node."""
-        return self.status(self.members[0], BUSY_S)
+        return self.status(self.members[0])
 
     def run(
         self, *args: str, exit_code: int | Container[int] = 0, with_root_keys: bool = False

@@ -65,7 +65,7 @@ def open_gap(traffic: HubTraffic) -> Iterator[None]:
 
     def has_gaps() -> bool:
         time.sleep(1)
-        return bool(bank.party.status(BOOKS, BUSY_S).get("gaps"))
+        return bool(bank.party.status(BOOKS).get("gaps"))
 
     bank.wait_until_ready()
     wait_until(has_gaps, "the books have no gap", BUSY_S)

@@ -320,7 +320,7 @@ class LocalNetwork:
         height = max(status["height"] for status in self.fetch_statuses())
         self.wait_ready(BOOKS)
         wait_until(
-            lambda: self.status(BOOKS, BUSY_S)["height"] >= height,
+            lambda: self.status(BOOKS)["height"] >= height,
             f"the books service did not reach block {height}",
             BUSY_S,
         )
@@ -330,7 +330,7 @@ class LocalNetwork:
 
     def fetch_statuses(self) -> list[dict[str, Any]]:
         """Return the status of each running validator, waiting up to `BUSY_S` for each."""
-        return [self.status(name, BUSY_S) for name in self.members if name in self.running]
+        return [self.status(name) for name in self.members if name in self.running]
 
     def kill(self, name: str) -> None:
         """Kill a process with SIGKILL to simulate a power failure."""
@@ -366,7 +366,7 @@ class LocalNetwork:
         pids = "".join(f"{child.pid}\n" for child in self.running.values())
         (self.folder / "pids").write_text(pids)
 
-    def get(self, name: str, path: str, timeout_s: float = 3.0) -> tuple[int, bytes]:
+    def get(self, name: str, path: str, timeout_s: float = BUSY_S) -> tuple[int, bytes]:
         """GET `path` with the regulator's token, and return the status and body. Raise `OSError` if
         the node is unreachable.
         """
@@ -379,7 +379,7 @@ class LocalNetwork:
             "GET", path
         )
 
-    def status(self, name: str, timeout_s: float = 3.0) -> dict[str, Any]:
+    def status(self, name: str, timeout_s: float = BUSY_S) -> dict[str, Any]:
         """Return a node's `/v1/status`. Raise `ScriptError` with the response body if the request
         fails.
         """
@@ -400,13 +400,17 @@ class LocalNetwork:
         """Wait until `/readyz` succeeds. Raise `ScriptError` with the tail of the log if the
         process exits or times out.
         """
-        self.running[name].wait_ready(lambda: self.get(name, "/readyz"), timeout_s)
+        self.running[name].wait_ready(lambda: self.get(name, "/readyz", 3.0), timeout_s)
 
     def find_leader(self) -> str:
         """Return the name of the current leader, according to most running validators."""
-        leader = mode(status["leader"] for status in self.fetch_statuses())
-        members = self.status(next(iter(self.running)))["members"]
-        return next(str(entry["name"]) for entry in members if entry["id"] == leader)
+
+        def fetch_name() -> str:
+            statuses = self.fetch_statuses()
+            names = {entry["id"]: str(entry["name"]) for entry in statuses[0]["members"]}
+            return names.get(mode(status["leader"] for status in statuses), "")
+
+        return wait_until(fetch_name, "the validators have no leader")
 
     def cpu_s(self, name: str) -> float:
         """Return the CPU seconds that a process has used so far."""

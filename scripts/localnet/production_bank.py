@@ -339,7 +339,7 @@ class ProductionBank:
         height = self.party.fetch_status()["height"]
 
         def has_indexed() -> bool:
-            return bool(self.party.status(BOOKS, BUSY_S)["height"] >= height)
+            return bool(self.party.status(BOOKS)["height"] >= height)
 
         wait_until(has_indexed, f"the books of {self.name} lack block {height}", BUSY_S)
 

@@ -33,10 +33,8 @@ def test_new_books_find_a_pruned_payment_once_their_gap_is_filled(
         network.stop_node("bank-a")
         config.write_text(unpruned.replace("# archive =", "keep_days = 0\narchive ="))
         network.start_node("bank-a")
-        wait_until(
-            lambda: files.status("bank-a", BUSY_S)["first"] > paid.height, "no pruning", 2 * BUSY_S
-        )
-        last = files.status("bank-a", BUSY_S)["height"]
+        wait_until(lambda: files.status("bank-a")["first"] > paid.height, "no pruning", 2 * BUSY_S)
+        last = files.status("bank-a")["height"]
         network.stop_node("bank-a")
         run_documented_command(
             f"tallystick audit export-blocks --config {config} --from 1 --to {last} --out blocks"

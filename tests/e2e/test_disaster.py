@@ -178,7 +178,7 @@ def test_lost_validators_download_the_ledger_from_pruned_survivors(tmp_path: Pat
         )
         lose_and_recover(network)
         assert generation_for_view(issue(network).block.certificate.view) == 1
-        assert all(network.status(name, BUSY_S)["first"] > height for name in LOST)
+        assert all(network.status(name)["first"] > height for name in LOST)
         asyncio.run(assert_id_is_remembered(network, LOST[0], "central-bank", outcome.id))
     finally:
         network.stop()

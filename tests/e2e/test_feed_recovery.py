@@ -27,7 +27,7 @@ def prune_past(network: RunningNetwork, height: int, *operators: str) -> None:
         network.start_node(name)
     files = LocalNetwork(network.folder)
     wait_until(
-        lambda: all(files.status(name, BUSY_S)["first"] > height for name in operators),
+        lambda: all(files.status(name)["first"] > height for name in operators),
         f"{operators} did not prune block {height}",
         2 * BUSY_S,
     )

@@ -505,7 +505,7 @@ async def test_erasing_a_party_deletes_the_approval_with_its_message(net, gatewa
             lambda connection: connection.execute(select(APPROVALS)).one()
         )
         assert split_subject_ids(row.people) == view.stored.message.subjects
-        assert b"hne" not in row.sealed
+        assert "Söhne".encode() not in row.sealed
         (kind,) = [kind for kind in KINDS if kind.name == "approvals"]
         for person in view.stored.message.subjects:
             subject, vault = DataSubject((person,), ("iban:any",)), treasurer.actions.books.keys

@@ -9,7 +9,7 @@ from dataclasses import replace
 import pytest
 
 from localnet.gateway import BICS, LocalGateway
-from localnet.network import BUSY_S, LocalNetwork, wait_until
+from localnet.network import LocalNetwork, wait_until
 from tallystick import LocalSigner, RestrictionFlag
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.genesis import Parameters
@@ -60,7 +60,7 @@ async def register_customer(net, account) -> None:
 def wait_until_indexed(net, outcome) -> None:
     assert outcome
     height, network = outcome.receipt.outcome.height, LocalNetwork(net.folder)
-    wait_until(lambda: network.status("books", BUSY_S)["height"] >= height, "not indexed", 60)
+    wait_until(lambda: network.status("books")["height"] >= height, "not indexed", 60)
 
 
 @pytest.mark.parametrize("can_read", [True, False])

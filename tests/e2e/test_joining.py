@@ -66,7 +66,7 @@ async def test_observer_resumes_snapshot_join_after_kill(
         for _ in range(PAYMENTS // 50):
             await submit_until_final(client, [workload.payment(bank) for _ in range(50)])
         data_dir = banks.node_folder(OBSERVER) / "data"
-        await asyncio.to_thread(kill_during_join, banks, 1.1)
+        await asyncio.to_thread(kill_during_join, banks, 0.3)  # a join takes over a second
         assert (data_dir / "join").is_dir(), "it was done before it was killed"
         assert not (data_dir / "ledger").exists()
         await asyncio.to_thread(banks.start, OBSERVER)

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from localnet.load import BackgroundLoad
-from localnet.network import BUSY_S, OBSERVER, ScriptError, wait_until
+from localnet.network import OBSERVER, ScriptError, wait_until
 from localnet.releases import (
     AUDITOR,
     CURRENT_PYTHON,
@@ -213,7 +213,7 @@ class UpgradeScenario:
         for name in stopped:
             network.wait_ready(name, READY_TIMEOUT_S)
         wait_until(  # a ready node may still lack the last few blocks
-            lambda: {network.status(name, BUSY_S)["level"] for name in network.running} == {2},
+            lambda: {network.status(name)["level"] for name in network.running} == {2},
             "not every node has come to level 2",
             READY_TIMEOUT_S,
         )

@@ -68,7 +68,7 @@ def resend_during_gap(network: OperatedNetwork, outage: Outage) -> None:
         if party.running and party.name != network.joining_name:  # that one does not prune
             wait_until_pruned(party, outage.height)
     start_services(bank, int(network.is_confidential))  # it still lists the operator that left
-    ((first, last),) = bank.party.status(BOOKS, BUSY_S)["gaps"]
+    ((first, last),) = bank.party.status(BOOKS)["gaps"]
     assert first < outage.height < last
     bank.hub.submit(render_transfer(order))
     wait_until(lambda: outage.list_new_statuses(bank), "the resend has no response", BUSY_S)
@@ -98,7 +98,7 @@ def fill_gap(network: OperatedNetwork, outage: Outage) -> None:
         )
         bank.run(*FILL_GAPS, "--export=../exchange/blocks")
     wait_until(lambda: "ACSC" in outage.list_new_statuses(bank), "the resend is pending", BUSY_S)
-    wait_until(lambda: not bank.party.status(BOOKS, BUSY_S)["gaps"], "the gap remains", BUSY_S)
+    wait_until(lambda: not bank.party.status(BOOKS)["gaps"], "the gap remains", BUSY_S)
     network.check_payments()
 
 

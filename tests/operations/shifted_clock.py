@@ -53,6 +53,6 @@ def wait_for_current_block(party: Party) -> None:
 
     def is_current() -> bool:
         time.sleep(0.5)
-        return party.status(BOOKS, BUSY_S)["time_ms"] >= now_ms
+        return party.status(BOOKS)["time_ms"] >= now_ms
 
     wait_until(is_current, f"the books of {party.name} have no current block", 2 * BUSY_S)

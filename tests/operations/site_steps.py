@@ -170,7 +170,7 @@ def admit_bank_after_pruning(network: OperatedNetwork) -> None:
     production.banks.append(bank)
     network.paying_banks.append(bank)
     network.check_payments()
-    status = party.status(BOOKS, BUSY_S)
+    status = party.status(BOOKS)
     assert [first for first, _ in status["gaps"]] == [1]
     # A feed has the admission only until it is pruned, which a slow set-up can outlast here.
     assert network.is_confidential or status["alarms"] == []

@@ -24,11 +24,11 @@ from localnet.consortium import Consortium  # noqa: E402
 from localnet.production import PRUNING_VALIDITY_S, ProductionNetwork  # noqa: E402
 from stage_plans import PRODUCTION_FORMS  # noqa: E402
 from tests.fork_server import ForkServer  # noqa: E402
-from tests.lifecycle.conformance import extend_timeouts  # noqa: E402
 from tests.lifecycle.harness import LifecycleHarness  # noqa: E402
 from tests.production.lifecycle_run import play_histories, start_webhook_receiver  # noqa: E402
 from tests.production.rejected_file import RejectedFile, pay_unfunded_file  # noqa: E402
 from tests.selection import get_parameters, group_by_function, select_for_ci  # noqa: E402
+from tests.wallet_timeouts import extend_timeouts  # noqa: E402
 
 FORMS = PRODUCTION_FORMS
 ONLY_FORM = os.environ.get("TALLYSTICK_TEST_FORM")
