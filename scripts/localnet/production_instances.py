@@ -98,8 +98,8 @@ class BankInstance:
         services = list_services(self.disk, select_instance(self.disk, self.name))
 
         def probe(name: str) -> tuple[int, bytes]:
-            if "exited with code" in self.supervisor.log.read_text():
-                raise ScriptError(f"a service has crashed; see {self.supervisor.log}")
+            if crash := re.search("(?m)^.*exited with code.*", self.supervisor.log.read_text()):
+                raise ScriptError(f"{crash[0]}; see {self.supervisor.log}")
             problems = services[name].fetch_problems()
             return 200 if problems == [] else 503, f"{name}: {problems}".encode()
 

@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from sqlalchemy.exc import PendingRollbackError
 from sqlalchemy.exc import TimeoutError as PoolTimeout
 
 from tallystick.common.errors import OperationalError
@@ -114,7 +115,8 @@ def get_sqlstate(error: BaseException) -> str:
     is_connection_lost = getattr(
         error, "connection_invalidated", False
     ) or _is_closed_connection_error(cause)
-    return "08" if is_connection_lost or isinstance(cause, OSError) else ""
+    # PendingRollbackError follows a lost connection whose own error the transaction has caught.
+    return "08" if is_connection_lost or isinstance(cause, OSError | PendingRollbackError) else ""
 
 
 def _is_closed_connection_error(cause: BaseException) -> bool:

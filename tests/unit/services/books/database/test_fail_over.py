@@ -1,6 +1,13 @@
-"""After a failover to a server that lacks the latest blocks, the follower fetches them again."""
+"""A failover is an outage, after which the follower fetches any lost blocks again."""
+
+from contextlib import suppress
+
+import pytest
+from sqlalchemy import text
+from sqlalchemy.exc import DBAPIError
 
 from tallystick.services.db.connections import open_database
+from tallystick.services.db.errors import Unreachable
 from tests.books.ledgers import build_random_ledger
 from tests.books.postgres import Server
 from tests.unit.services.books.sync.followers import (
@@ -41,4 +48,17 @@ async def test_blocks_lost_in_failover_are_refetched_once(
         await wait_for_height(database, fake_ledger.ledger.height)
     assert node.asked.count(standby_height + 1) == 2
     await assert_all_blocks_stored(database, fake_ledger)
+    await database.close()
+
+
+async def test_connection_lost_in_an_optional_statement_is_an_outage(server: Server) -> None:
+    def lose_connection(connection):
+        with suppress(DBAPIError), connection.begin_nested():
+            connection.execute(text("SELECT pg_terminate_backend(pg_backend_pid())"))
+        connection.execute(text("SELECT 1"))
+
+    database = open_database(server.create_database())
+    with pytest.raises(Unreachable):
+        await database.write(lose_connection)
+    assert await database.write(lambda connection: connection.scalar(text("SELECT 1"))) == 1
     await database.close()
