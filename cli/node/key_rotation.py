@@ -8,6 +8,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -24,7 +25,7 @@ from tallystick.network.wire.membership import MemberEntry
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.core.tx_builder import build_activate_spare, parse_id
-from tallystick.wallet.errors import BadFile, NotFound
+from tallystick.wallet.errors import BadFile, NotFound, WalletError
 
 if TYPE_CHECKING:
     from tallystick.cli.node.rotation_files import RotationFiles
@@ -72,6 +73,12 @@ class _Rotation:
         if (staged_keys := self._files.read_staged_keys()) is None:
             return False
         entry, _, _ = await self._fetch_validator_entry()
+        if staged_keys[0] != entry.vote_key:
+            # The node may lag. After a confirmed read, the wallet prefers nodes with that block.
+            root = self._wallet.terms.root_account(entry.participant)
+            with suppress(WalletError):
+                await self._wallet.balance(root, confirmed=True)
+            entry, _, _ = await self._fetch_validator_entry()
         return staged_keys[0] == entry.vote_key
 
     async def run(self) -> Outcome:

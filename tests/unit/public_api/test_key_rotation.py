@@ -21,6 +21,7 @@ from tallystick.node.config import load_config
 from tallystick.node.node_keys import locate_token_key
 from tallystick.node.storage.key_files import read_storage_key_id
 from tallystick.testing import RunningNetwork, free_base_port, running_network
+from tallystick.wallet.reads.node_reader import Reader
 from tests.unit.public_api.validator_commands import (
     PARAMETERS,
     get_config,
@@ -135,16 +136,25 @@ def test_rotation_is_refused_before_any_key_is_created(network: RunningNetwork) 
 
 
 def test_rotation_with_approval_file_finishes_on_second_run(
-    network: RunningNetwork, tmp_path: Path
+    network: RunningNetwork, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    async def respond_like_a_lagging_node(*args, **options):
+        return stale_records.pop() if stale_records else await verify_record(*args, **options)
+
+    with network.blocking_wallet("bank-d") as wallet:
+        stale_records, verify_record = (
+            [wallet.state_record("members")] * 2,
+            Reader.verify_record,
+        )
     approval = tmp_path / "rotation.json"
     rotate(network, "bank-d", "--approvals", approval)
     assert list_staged_files(network, "bank-d") == ["checkpoint.key.next", "vote.key.next"]
     assert run_cli(network, "bank-d", "approval", "sign", approval)[0] == 0
     epoch = max(read_epochs(network, *network.running))
     assert run_cli(network, "bank-d", "approval", "send", approval)[0] == 0
-    wait_for_epoch(network, epoch + 1, *network.running)  # the next command may query any node
+    wait_for_epoch(network, epoch + 1, *network.running)
 
+    monkeypatch.setattr(Reader, "verify_record", respond_like_a_lagging_node)
     offline_key = tmp_path / "offline.json"
     assert rotate(network, "bank-d", "--keystore", offline_key)[0] == 0
     assert list_staged_files(network, "bank-d") == []
