@@ -18,9 +18,9 @@ import recorded_costs
 from recorded_costs import ROOT
 
 ESSENTIAL_TESTS = (
-    "tests/e2e/test_network_up.py::test_printed_command_pays_and_data_survives_a_restart",
-    "tests/e2e/test_kill.py::test_network_settles_under_new_leader_after_kill",
-    "tests/e2e/test_payment_hub.py::test_guide_commands_settle_payments_between_gateways",
+    "tests/e2e/deployment/test_network_up.py::test_printed_command_pays_and_data_survives_a_restart",
+    "tests/e2e/consensus/test_kill.py::test_network_settles_under_new_leader_after_kill",
+    "tests/e2e/gateway/test_payment_hub.py::test_guide_commands_settle_payments_between_gateways",
     "tests/vectors/levels/test_golden_histories.py",
 )
 """The files and functions that the quick run includes, whatever they cost."""
@@ -28,13 +28,13 @@ LONG_TESTS = {
     "tests/chaos/test_instant_results.py::test_two_instances_give_both_hubs_each_result": (
         "founds its own production network, because it stops services and closes a business day"
     ),
-    "tests/e2e/test_fresh_system.py::test_readme_quickstart_settles_on_fresh_debian": (
+    "tests/e2e/deployment/test_fresh_system.py::test_readme_quickstart_settles_on_fresh_debian": (
         "installs two Debian systems, and the project in each"
     ),
-    "tests/e2e/test_fresh_system.py::test_operator_guide_turns_bare_machine_into_validator": (
+    "tests/e2e/deployment/test_fresh_system.py::test_operator_guide_turns_bare_machine_into_validator": (
         "needs the same two systems, and installs the project a second time"
     ),
-    "tests/e2e/test_fresh_system.py::test_storage_tests_pass_with_compiled_leveldb": (
+    "tests/e2e/deployment/test_fresh_system.py::test_storage_tests_pass_with_compiled_leveldb": (
         "needs the same two systems"
     ),
     "tests/kubernetes/test_pods.py::test_chart_settles_payments_through_an_upgrade_and_backs_up": (

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.container_engine import Engine, open_engine
+from tests.e2e.deployment.container_engine import Engine, open_engine
 from tests.services.conftest import make_server_dir  # noqa: F401  # a fixture
 
 

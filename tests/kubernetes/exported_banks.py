@@ -14,7 +14,7 @@ from tallystick import LocalSigner
 from tallystick.__main__ import app
 from tallystick.cli.founding.node_process import is_node_running
 from tallystick.testing import free_base_port
-from tests.e2e.ceremony import Ceremony, wait_until
+from tests.e2e.deployment.ceremony import Ceremony, wait_until
 
 TERMS = {
     "ordinary": "--validator alpha --bank beta:alpha --observer beta",

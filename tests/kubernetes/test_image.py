@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from localnet.network import BUSY_S, wait_until
-from tests.e2e.container_engine import (
+from tests.e2e.deployment.container_engine import (
     HSM_IMAGE,
     IMAGE,
     USER_ID,
@@ -22,7 +22,7 @@ from tests.e2e.container_engine import (
     build_hsm_image,
     project_secrets,
 )
-from tests.e2e.debian_root import ROOT, TIMEOUT_S, list_checkout_files
+from tests.e2e.deployment.debian_root import ROOT, TIMEOUT_S, list_checkout_files
 
 pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
 

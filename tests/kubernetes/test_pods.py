@@ -31,8 +31,8 @@ from localnet.root_key_safe import RootKeySafe
 from servers import postgres, softhsm
 from servers.server_folder import install_packages
 from tallystick.cli.sandbox import founding
-from tests.e2e.container_engine import HSM_IMAGE, Engine, build_hsm_image
-from tests.e2e.debian_root import ROOT
+from tests.e2e.deployment.container_engine import HSM_IMAGE, Engine, build_hsm_image
+from tests.e2e.deployment.debian_root import ROOT
 from tests.fork_server import ForkServer
 from tests.kubernetes.cluster import DEADLINE_S, build_environment
 from tests.kubernetes.worker_node import ADDRESS, WorkerNode

@@ -11,10 +11,10 @@ import uuid
 import pytest
 
 from tallystick import LocalSigner
-from tests.e2e import debian_root
-from tests.e2e.booted_system import boot_system
-from tests.e2e.container_engine import IMAGE
-from tests.e2e.debian_root import ROOT, TIMEOUT_S
+from tests.e2e.deployment import debian_root
+from tests.e2e.deployment.booted_system import boot_system
+from tests.e2e.deployment.container_engine import IMAGE
+from tests.e2e.deployment.debian_root import ROOT, TIMEOUT_S
 
 pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
 

@@ -14,9 +14,9 @@ import pytest
 
 from servers.conda import install_conda_packages
 from servers.server_folder import ServerDirectory
-from tests.e2e.confinement import enter_private_network, read_own_cgroups, run_confined
-from tests.e2e.container_engine import BASE, Engine
-from tests.e2e.debian_root import require_programs
+from tests.e2e.deployment.confinement import enter_private_network, read_own_cgroups, run_confined
+from tests.e2e.deployment.container_engine import BASE, Engine
+from tests.e2e.deployment.debian_root import require_programs
 from tests.kubernetes.cluster import VERSION, ControlPlane, install_tools
 
 ADDRESS = "10.77.0.1"

@@ -19,7 +19,7 @@ from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.vault import open_vault
-from tests.e2e.gateway import build_message, run_gateway
+from tests.e2e.gateway.stepped_gateway import build_message, run_gateway
 from tests.lifecycle.harness import PAYER_BANK, LifecycleHarness
 from tests.lifecycle.histories import ASSET
 from tests.lifecycle.senders import Sender

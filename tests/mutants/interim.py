@@ -15,9 +15,9 @@ from tests.mutants.killers import make_test_killer
 from tests.mutants.planted import MUTANTS, mutant
 from tests.pauses import ignore_process_pauses
 from tests.unit.network.proofs import test_verifier
-from tests.unit.wallet import test_interim
 from tests.unit.wallet.fake_cluster import FakeCluster
 from tests.unit.wallet.networks import small_network
+from tests.unit.wallet.submission import test_interim
 
 
 def make_wallet_killer(test: Callable[[FakeCluster], Awaitable[None]]) -> Callable[[], None]:

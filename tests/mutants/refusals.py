@@ -9,8 +9,8 @@ from tallystick.wallet.errors import Denied, NotTaken, WalletError
 from tallystick.wallet.submission.retry import SubmissionTracker
 from tests.mutants.interim import make_wallet_killer
 from tests.mutants.planted import MUTANTS, mutant
-from tests.unit.wallet import test_client
 from tests.unit.wallet.fake_cluster import FakeCluster
+from tests.unit.wallet.submission import test_client
 
 
 async def run_withheld_bulk_payment_test(fake_cluster: FakeCluster) -> None:

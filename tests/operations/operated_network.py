@@ -16,7 +16,7 @@ from localnet.payment_hub import Status
 from localnet.production import BANK_A, BANK_B, OPERATORS, ProductionNetwork
 from localnet.production_bank import ProductionBank
 from localnet.root_key_safe import RootKeySafe
-from tests.e2e.party_machines import find_unavailable_reason
+from tests.e2e.deployment.party_machines import find_unavailable_reason
 from tests.fork_server import PRIVATE_FOLDERS
 
 VALIDITY_S = 60

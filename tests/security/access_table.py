@@ -138,7 +138,7 @@ NODE = {
     "GET /v1/feed": allow(INSTITUTIONS, 400),  # the network is not confidential
     "GET /v1/feed/base-state": allow(INSTITUTIONS, 400),
     "POST /v1/assessments": allow(INSTITUTIONS, 400),  # the request has no key proof
-    # `tests/e2e/test_gateway_ledger.py` covers complete queries.
+    # `tests/e2e/gateway/test_gateway_ledger.py` covers complete queries.
     "POST /v1/accounts/{account}/returns": allow(OWNERS - {"read:accounts"}, 400),
     "POST /v1/accounts/{account}/ids": allow(OWNERS - {"read:accounts"}),
     **for_routes(

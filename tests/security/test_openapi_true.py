@@ -230,19 +230,22 @@ def check_get_routes(network: RealNetwork, edge: RawHttpsClient) -> set[str]:
         op["operationId"] for item in document["paths"].values() for op in item.values()
     }
     succeeded = {result.removesuffix(" 200") for result in seen if result.endswith(" 200")}
-    assert operation_ids - succeeded <= {
-        "submit",
-        "assessments",
-        "hand_over",
-        "used_ids",
-        "returns",
-        "ready",
-        "checkpoint",
-        "absence",
-        "feed",  # needs a confidential network; see tests/e2e/test_feed_route.py
-        "feed_base_state",  # needs a confidential network; see tests/e2e/test_feed_recovery.py
-        "incoming_findings",  # needs protocol level 4; see tests/e2e/test_controls.py
-    }
+    assert (
+        operation_ids - succeeded
+        <= {
+            "submit",
+            "assessments",
+            "hand_over",
+            "used_ids",
+            "returns",
+            "ready",
+            "checkpoint",
+            "absence",
+            "feed",  # needs a confidential network; see tests/e2e/confidentiality/test_feed_route.py
+            "feed_base_state",  # needs a confidential network; see tests/e2e/confidentiality/test_feed_recovery.py
+            "incoming_findings",  # needs protocol level 4; see tests/e2e/compliance/test_controls.py
+        }
+    )
     return seen
 
 

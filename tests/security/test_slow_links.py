@@ -17,7 +17,7 @@ from tallystick.network.transport.connection import HelloRefused, exchange_hello
 from tallystick.network.transport.peer_messages import post_message
 from tallystick.network.transport.tls import create_client_context
 from tallystick.network.wire.frames import Channel, pack, pack_frames
-from tests.e2e.relay import Links, Relay
+from tests.e2e.consensus.relay import Links, Relay
 from tests.security.peer_cluster import PeerCluster
 
 FRAME = pack(Channel.CONSENSUS, b"vote")

@@ -1,7 +1,7 @@
 """Bounds on recovery times, in virtual milliseconds, with the default parameters of genesis.
 
-`tests/e2e/test_faults.py` and `test_members.py` run the same faults with real processes, where
-timing depends on the machine. Each scenario is paired with a defect that exceeds a bound.
+`tests/e2e/consensus` runs the same faults with real processes, where timing depends on the machine.
+Each scenario is paired with a defect that exceeds a bound.
 """
 
 from collections.abc import Callable

@@ -39,9 +39,9 @@ REQUIRED_CELLS = {
 
 FAULT_TEST_PATHS = (
     "tests/scenarios",
-    "tests/e2e/test_faults.py",
-    "tests/e2e/test_leader_kills.py",
-    "tests/e2e/test_members.py",
+    "tests/e2e/consensus/test_faults.py",
+    "tests/e2e/consensus/test_leader_kills.py",
+    "tests/e2e/consensus/test_members.py",
     "tests/sim/test_validator_changes.py",
     "tests/sim/test_members.py",
     "tests/sim/test_oversized_blocks.py",

@@ -10,7 +10,7 @@ import pytest
 from tallystick.node.runtime.vote_signer import write_vote_key
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.services.iso.interbank.gateway_keys import add_key_pair
-from tests.e2e.container_engine import project_secrets
+from tests.e2e.deployment.container_engine import project_secrets
 
 READ_KEYS = """
 import os, sys

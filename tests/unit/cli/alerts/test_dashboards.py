@@ -1,6 +1,6 @@
 """The dashboards follow Grafana's JSON model, and Prometheus can parse their queries.
 
-`tests/e2e/test_demos.py` runs the queries on samples of the `production` demo.
+`tests/e2e/tools/test_demos.py` runs the queries on samples of the `production` demo.
 """
 
 import json

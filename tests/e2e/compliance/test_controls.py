@@ -1,0 +1,255 @@
+"""The controls of protocol level 4 on a running network, through the SDK and the CLI."""
+
+import asyncio
+import json
+import re
+import shlex
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from string import Template
+
+import pytest
+from typer.testing import CliRunner
+
+from tallystick import RestrictionFlag
+from tallystick.__main__ import app
+from tallystick.network.wire.genesis import Parameters
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.outcomes import Expired, Interim
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.errors import Denied, NotSent
+from tallystick.wallet.history.limit_replay import call_books
+from tests.e2e.commands import add_staff_profile
+from tests.e2e.payments import connect_new_customer, rejection_reason
+
+GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
+REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}
+
+
+def run_cli(*args: str) -> str:
+    result = CliRunner().invoke(app, args, catch_exceptions=False)
+    return f"exit {result.exit_code}\n{result.output}"
+
+
+@pytest.fixture
+def net(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[RunningNetwork]:
+    with running_network(tmp_path / "net", members=1) as network:
+        monkeypatch.chdir(network.folder)
+        yield network
+
+
+def test_aml_controls_guide_matches_command_output(net: RunningNetwork) -> None:
+    net.raise_to_latest_level()
+    net.start_books()
+    names = {"SHOP": net.account("bank-b").hex()}
+    Path("own.password").write_text("correct horse\n")
+    for name in ("CHECKING", "SAVINGS", "CARLA", "DEV", "BLOCKED"):
+        key_options = f"{name}.json --password-file own.password"
+        new_key = json.loads(
+            run_cli(*f"keys new {key_options} --fast --json".split()).partition("\n")[2]
+        )
+        command_line = f"account open --key {new_key['public_key']} --tier 1 --as bank-a --json"
+        names[name] = json.loads(run_cli(*command_line.split()).partition("\n")[2])["opened"]
+        net.fund(names[name], "5000.00")
+        Path(f"{name}.jwt").write_text(net.account_token("bank-a", names[name]))
+        names[f"AS_{name}"] = f"--keystore {key_options} --account {names[name]} -t {name}.jwt"
+    for name, login in ("CARLA", "carla-diaz"), ("DEV", "dev-patel"):
+        add_staff_profile(net.folder, login, names[name])
+        names[f"AS_{name}"] = f"--as {login} --keystore {name}.json --password-file own.password"
+    for line in "holds set-reviewers $CARLA $DEV", "controls stop-debits $BLOCKED":  # `bank setup`
+        output = run_cli(*Template(line).substitute(names).split(), "--as", "bank-a")
+        assert output.startswith("exit 0"), output
+    Path("order.pdf").write_bytes(b"%PDF order 17")
+    # test_limits_guide.py runs the rest of the page.
+    page = GUIDE.read_text("utf-8").partition("## Change the network's limits")[0]
+    for file, text in re.findall(r"```toml (\S+)\n(.*?)```", page, re.DOTALL):
+        Path(file).write_text(Template(text).substitute(names))
+    for block in re.findall(r"```console\n(.*?)```", page, re.DOTALL):
+        for step in block.split("$ tallystick ")[1:]:
+            command, *expected_lines = step.strip().split("\n")
+            output = " ".join(run_cli(*shlex.split(Template(command).substitute(names))).split())
+            code = {"rejected:": 1, "interim": 3}.get(
+                expected_lines[0].split()[0] if expected_lines else "", 0
+            )
+            assert output.startswith(f"exit {code}"), f"{command}: {output}"
+            missing = [
+                line
+                for line in expected_lines
+                if line != "…" and " ".join(line.split()) not in output
+            ]
+            assert not missing, f"{command}: {output}"
+            if "$AS_CHECKING" in command or "$AS_SAVINGS" in command:
+                assert not re.search("Bank rule|Restriction|confidential", output), output
+            if command.startswith("holds list"):
+                names["DIGEST"] = re.findall(r"digest:? ([0-9a-f]{64})", output)[0]
+    with net.blocking_wallet("bank-a") as bank:
+        assert str(bank.balance(names["BLOCKED"]).amounts["USD"]) == "5500.00"
+
+
+def test_score_rule_can_be_extended_to_all_payments(net: RunningNetwork) -> None:
+    net.raise_level()
+    score_rule = {"fraud_score": "75 %", "no_score": "wait", "people_decide": "50000.00"}
+    shop = net.account("bank-b")
+    with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
+        assert governor.change({"limit": [{"asset": "USD", "tier": 1} | score_rule]})
+        with pytest.raises(NotSent, match="requires protocol level 4"):
+            governor.plan_change({"role": [{"role": "limit-author", "holder": "bank-a"}]})
+        output = run_cli("network", "level", "raise", "--latest", "--as", "central-bank")
+        assert payer.pay(shop, "90.00", "USD"), "the older rule keeps its reach"
+        gap_file = run_cli("controls", "gaps", "--as", "central-bank").partition("\n")[2]
+        assert "USD, tier 1: from 75 %" in gap_file
+        assert gap_file in output
+        Path("close.toml").write_text(gap_file)
+        assert governor.change("close.toml")
+        assert "[[limit]]" not in run_cli("controls", "gaps", "--as", "central-bank")
+        held = payer.pay(shop, "90.00", "USD", may_wait=True)
+        assert isinstance(held, Interim)
+        with net.blocking_wallet("bank-a") as bank:
+            assert bank.deny(held)
+        assert rejection_reason(payer.pay(shop, "90.00", "USD")) is RejectReason.DECLINED
+        with (
+            connect_new_customer(net, "bank-b") as seller,
+            net.blocking_wallet("bank-b") as sellers_bank,
+        ):
+            badge = sellers_bank.sign_badge(seller.account, "Shop")
+            request = seller.request("5.00", "USD", "order 1", badge=badge)
+        assert rejection_reason(payer.pay_request(request)) is RejectReason.DECLINED
+        retry = payer.pay_request(request, may_wait=True)
+        assert isinstance(retry, Interim), "the second attempt has a derived id"
+        with net.blocking_wallet("bank-a") as bank:
+            assert bank.release(retry)
+        assert payer.pay_request(request).reference == retry.reference
+        Path("list.csv").write_text(f"id,creditor,amount,asset\n1,{shop.hex()},90.00,USD\n")
+        assert governor.change({"limit": [{"asset": "USD", "tier": 3} | score_rule]})
+        net.fund(net.account("bank-a"), "100.00")
+        output = run_cli("pay", "--file", "list.csv", "--as", "bank-a")
+        assert output.startswith("exit 1"), output
+        assert "DECLINED" in output
+
+
+def test_bank_rules_need_endorsement_and_stay_confidential(net: RunningNetwork) -> None:
+    net.raise_to_latest_level()
+    shop = net.account("bank-b")
+    with (
+        net.blocking_wallet("bank-a") as bank,
+        connect_new_customer(net) as author,
+        connect_new_customer(net) as payer,
+    ):
+        assert bank.assign_bank_role("limit-author", author.account)
+        row = {"asset": "USD", "account": payer.account.hex(), "measure": "amount sent"}
+        row |= {"per": "week", "action": "reject"}
+        visible = row | {"threshold": "300", "visible": True}
+        plan = bank.plan_change({"bank_rule": [visible, row | {"per": "day", "threshold": "200"}]})
+        with pytest.raises(NotSent, match="must endorse"):
+            bank.change(plan)
+        assert author.endorse(plan)
+        assert bank.change(plan), "the missing endorsement did not use up the id"
+
+        assert payer.pay(shop, "150.00", "USD")
+        assert rejection_reason(payer.pay(shop, "100.00", "USD")) is RejectReason.DECLINED
+        assert rejection_reason(payer.pay(shop, "200.00", "USD")) is RejectReason.LIMIT_EXCEEDED
+        before = payer.limits()
+        assert [(rule.period, str(rule.used)) for rule in before.rules] == [("week", "150.00")]
+        assert str(before.assets["USD"].next_payment) == "150.00"
+        seen_by_bank = bank.limits(payer.account)
+        assert [bool(rule.counted_since_ms) for rule in seen_by_bank.rules] == [True, True]
+        assert seen_by_bank.assets == before.assets
+
+        assert bank.restrict(payer.account, RestrictionFlag.CLOSED)
+        assert (payer.limits().rules, payer.limits().assets) == (before.rules, before.assets)
+        assert [restriction.flags for restriction in bank.controls(payer.account).restrictions] == [
+            8
+        ]
+        with pytest.raises(Denied):
+            payer.controls(payer.account)
+        assert rejection_reason(author.pay(payer.account, "1.00", "USD")) is RejectReason.DECLINED
+
+        assert bank.assign_bank_role("limit-author", None)
+        plan = bank.plan_change({"bank_rule": [visible | {"threshold": "900"}]})
+        with pytest.raises(NotSent, match=f"account {author.account.hex()} must endorse"):
+            bank.change(plan)
+        assert author.endorse(plan)
+        assert bank.change(plan)
+        assert bank.record(f"bank-role/{bank.balance().participant}/outgoing-limit-author").value
+        with pytest.raises(Denied):
+            bank.record("incoming-findings")
+
+
+def test_books_service_lists_findings_and_simulates_limit_change(net: RunningNetwork) -> None:
+    net.raise_to_latest_level()
+    shop = net.account("bank-b")
+    rule = {"asset": "USD", "tier": 3, "measure": "amount received", "per": "payment"}
+    with net.blocking_wallet("bank-b") as bank, connect_new_customer(net) as payer:
+        assert bank.change({"bank_rule": [rule | {"threshold": "1.00", "action": "report"}]})
+        assert all(payer.pay(shop, f"{amount}.00", "USD") for amount in range(2, 20))
+    net.start_books()
+    assert asyncio.run(_wait_for_finding_amounts(net, "bank-b", 18)) == list(
+        range(19_00, 1_00, -1_00)
+    )
+    assert asyncio.run(_wait_for_finding_amounts(net, "bank-a", 0)) == []
+    with net.blocking_wallet("central-bank") as governor, net.blocking_wallet("bank-a") as bank:
+        plan = governor.plan_change({"limit": [{"asset": "USD", "tier": 1, "one_payment": "17"}]})
+        (total,) = bank.replay_change(plan).totals
+        assert (total.after, total.payments, total.amount_minor) == ("REJECT", 2, "3700")
+
+
+async def _wait_for_finding_amounts(net: RunningNetwork, bank: str, count: int) -> list[int]:
+    """Return the amounts of a bank's findings, once the books service lists `count` of them."""
+    async with net.wallet(bank) as wallet, asyncio.timeout(60):
+        while True:
+            page = await call_books(wallet.books._endpoints, "GET", "/v1/incoming-findings", dict)
+            if len(page["findings"]) >= count:
+                return [int(finding["amount_minor"]) for finding in page["findings"]]
+            await asyncio.sleep(0.25)
+
+
+def test_payer_can_cancel_overdue_hold_before_expiry_sweep(tmp_path: Path) -> None:
+    parameters = Parameters(window_ms=3_600_000)  # the sweep runs at the end of each window
+    with (
+        running_network(tmp_path / "net", 1, parameters=parameters, latest_level=True) as net,
+        net.blocking_wallet("central-bank") as governor,
+        connect_new_customer(net) as payer,
+    ):
+        assert governor.change({"limit": [REVIEWED]})
+        held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)
+        assert isinstance(held, Interim)
+        until_ms = decode(held.receipt.transaction).valid_until_ms
+        time.sleep(max(0.0, until_ms / 1_000 - time.time()) + 0.1)
+        while payer.balance().time_ms <= until_ms:
+            net.fund(governor.account, "0.01")
+        assert payer.balance().minor["USD"] == 4_100_00
+        assert payer.cancel(held)
+        assert payer.balance().minor["USD"] == 5_000_00
+        assert isinstance(payer.wait_for_outcome(held), Expired)
+
+
+def test_non_inclusion_proof_does_not_reveal_adjacent_held_payment(tmp_path: Path) -> None:
+    with running_network(tmp_path / "net", 1, parameters=Parameters(window_ms=1_000)) as net:
+        net.raise_to_latest_level()
+        with net.blocking_wallet("central-bank") as governor, connect_new_customer(net) as payer:
+            assert governor.change({"limit": [REVIEWED]})
+            held = payer.pay(net.account("bank-b"), "900.00", "USD", may_wait=True, valid_for_s=3)
+            assert isinstance(held, Interim)
+        until_ms = decode(held.receipt.transaction).valid_until_ms
+        proof = asyncio.run(_fetch_non_inclusion_proof(net, until_ms))
+    entries = [proof[side]["entry"] for side in ("before", "after") if proof.get(side)]
+    entry_prefix = held.reference.account.hex() + held.reference.id.hex()
+    (flag,) = [entry[168:170] for entry in entries if entry.startswith(entry_prefix)]
+    assert flag != "03"
+
+
+async def _fetch_non_inclusion_proof(
+    net: RunningNetwork, until_ms: int
+) -> dict[str, dict[str, str]]:
+    """Return bank-b's non-inclusion proof for an unused id, once its window has closed."""
+    zeros = "00" * 32
+    path = f"/v1/absences/{net.account('bank-b').hex()}/{zeros}?digest={zeros}"
+    async with net.wallet("bank-b") as wallet, asyncio.timeout(60):
+        while True:
+            node = wallet.endpoints.nodes[0]
+            response = await wallet.endpoints.call(node, "GET", f"{path}&valid_until_ms={until_ms}")
+            if response.status == 200:
+                return dict(json.loads(response.body))
+            await asyncio.sleep(0.25)

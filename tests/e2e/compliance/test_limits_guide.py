@@ -1,0 +1,64 @@
+"""The commands that change the network's limits in docs/guides/aml-controls.md run on real nodes
+and print what the page shows.
+"""
+
+import json
+import re
+import subprocess
+import time
+from pathlib import Path
+
+import pytest
+
+from localnet.network import BOOKS, LocalNetwork, tallystick_command
+from tests.e2e.commands import iter_documented_commands, run_cli_process
+
+PAGE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
+
+
+@pytest.mark.timeout(600)  # about thirty processes in sequence
+def test_documented_commands_print_documented_output(network: LocalNetwork) -> None:
+    page = PAGE.read_text("utf-8").split("## Change the network's limits")[1]
+    governor, bank_a = ("--as", "central-bank"), ("--as", "bank-a")
+    payer, payee = (
+        json.loads(run_cli_process(network, "account", "show", "--as", name, "--json"))["account"]
+        for name in ("bank-a", "bank-b")
+    )
+    run_cli_process(network, "issue", payer, "50000", "USD", *governor)
+    for amount in ("8000", "10"):
+        run_cli_process(network, "pay", payee, amount, "USD", *bank_a)
+    assert "does not support this transaction type" in _run_refused_change(
+        network, "limits.toml", page
+    )
+    run_cli_process(network, "network", "level", "raise", "2", *governor)
+    network.start(BOOKS)
+    network.wait_for_books()
+    for command, expected_lines in iter_documented_commands(page):
+        deadline = time.monotonic() + 60
+        while True:  # the books service may lag slightly
+            output = " ".join(run_cli_process(network, *command).split())
+            missing = [line for line in expected_lines if " ".join(line.split()) not in output]
+            if not missing or command[0] != "rules" or time.monotonic() > deadline:
+                break
+        assert not missing, output
+    assert (network.folder / "chart.png").read_bytes().startswith(b"\x89PNG")
+    assert "CAP_PER_PAYMENT" in run_cli_process(
+        network, "pay", payee, "7500.01", "USD", *bank_a, code=1
+    )
+    balance = json.loads(run_cli_process(network, "account", "show", *bank_a, "--json"))
+    assert balance["headroom"]["USD"] == "7500.00"
+    assert re.search(
+        r"7,500.00 USD +since block \d+ +central-bank",
+        run_cli_process(network, "record", "show", "rules", *governor),
+    )
+
+
+def _run_refused_change(network: LocalNetwork, name: str, page: str) -> str:
+    """Write the page's example file and return the error from a network below protocol level 2."""
+    (content,) = re.findall(rf"```toml {name}\n(.*?)```", page, re.DOTALL)
+    (network.folder / name).write_text(content)
+    command = tallystick_command("change", name, "--as", "central-bank", "--yes")
+    result = subprocess.run(
+        command, capture_output=True, text=True, check=False, cwd=network.folder
+    )
+    return result.stderr

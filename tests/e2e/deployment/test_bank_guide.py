@@ -1,0 +1,354 @@
+"""The commands of "Run a bank" work as written, with each party on a machine of its own.
+
+Two banks with validators, and a central bank that funds them, follow the guide up to its restore.
+The tests then run in order, and each leaves the banks as the next one needs them.
+"""
+
+import json
+import re
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import timedelta
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from localnet.network import BUSY_S, wait_until
+from tallystick.cli.bank import backup, checks
+from tallystick.cli.bank.backup import check_last_backup
+from tallystick.cli.bank.settings import read_bank_settings
+from tallystick.cli.bank.units import build_units
+from tallystick.cli.systemd.installed_units import UNITS_DIR
+from tallystick.common.errors import OperationalError
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.wallet.keys.signers import LocalSigner
+from tests.e2e.deployment.party_machines import Machine, create_machines, find_unavailable_reason
+
+pytestmark = pytest.mark.timeout(1_200)
+
+ROOT = Path(__file__).resolve().parents[3]
+GUIDE = (ROOT / "docs/operations/run-a-bank.md").read_text("utf-8")
+BANKS = ("bank-a", "bank-b")
+PARTIES = (*BANKS, "central-bank")
+UETR = "3f2c8a14-7d5b-4c1e-9a60-5b8e2f7c9d01"
+CHARTER = """tallystick network charter exchange --name test --validator bank-a --validator bank-b \
+  --bank central-bank:bank-a --governor central-bank --asset USD"""
+FOUNDING = (
+    'tallystick network describe exchange --as "$NAME" --folder "$NAME" --host "$HOST"',
+    'tallystick network countersign exchange --folder "$NAME" --yes',
+    'tallystick network launch exchange --folder "$NAME"',
+)
+FOR_BANK_B = {"Bank A": "Bank B", "BANKDEFF": "BANKFRPP", "2.1:": "2.2:", '"bank-b"': '"bank-a"'}
+
+
+def find_blocks(language: str) -> list[str]:
+    return re.findall(rf"(?s)```{language}\n(.*?)```", GUIDE)
+
+
+def read_steps() -> list[tuple[str, str]]:
+    """Return who runs each `sh` block, and its script."""
+    return [(re.match(r"# On (.+)\n", script)[1], script) for script in find_blocks("sh")]
+
+
+def insert_keys(text: str) -> str:
+    return re.sub("0[23]…", lambda _: LocalSigner.generate().key.hex(), text)
+
+
+class Banks:
+    """The parties' machines, and what the guide's blocks printed on bank-a."""
+
+    def __init__(self, machines: dict[str, Machine], storage: Path) -> None:
+        self.machines, self.output = machines, ""
+        names = ("OFFLINE", "BACKUPS", "KEY_BACKUPS")
+        self.variables = {name: str(storage / name.lower()) for name in names}
+        Path(self.variables["OFFLINE"]).mkdir()
+
+    def path(self, name: str, file: str) -> Path:
+        return self.machines[name].folder / name / file
+
+    def run(self, name: str, script: str, exit_code: int = 0) -> str:
+        script = re.sub(r"(?m)^(.+?) +# exits with 3$", r"{ \1 && false; } || test $? = 3", script)
+        result = self.machines[name].run(script, **self.variables)
+        assert result.returncode == exit_code, f"{name}: {script}\n{result.stdout}{result.stderr}"
+        return result.stdout
+
+    def run_together(self, names: tuple[str, ...], script: str) -> str:
+        with ThreadPoolExecutor(len(names)) as pool:
+            return next(iter(list(pool.map(lambda name: self.run(name, script), names))))
+
+    def start(self, names: tuple[str, ...], command: str) -> str:
+        """Run `bank run` in the background, and wait until the banks are ready."""
+        self.run_together(names, f": > run.out\n{command.strip()} >> run.out 2>&1 &")
+        return next(iter([self.wait_for_output(name, "The bank is ready.") for name in names]))
+
+    def wait_for_output(self, name: str, text: str, count: int = 1) -> str:
+        file = self.machines[name].folder / "run.out"
+
+        def has_text() -> bool:
+            assert not re.search("(?m)^error: |Traceback", file.read_text()), file.read_text()
+            return file.read_text().count(text) >= count
+
+        wait_until(has_text, f"{file} lacks {text!r}", 3 * BUSY_S)
+        return file.read_text()
+
+    def list_servers(self, name: str) -> list[str]:
+        """Return the command of each `tallystick` process on a machine, such as `books run`."""
+        script = r"""cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\0' ' ' || true"""
+        return sorted(re.findall(r"tallystick (\w+ (?:run|follow))", self.run(name, script)))
+
+    def stop(self, name: str, signal: str, folder: str = "$NAME") -> None:
+        self.run(name, f'kill -{signal} "$(cat "{folder}/run/in-use")"')
+        wait_until(lambda: self.list_servers(name) in ([], ["node run"]), "still running", BUSY_S)
+
+    def check(self, name: str, exit_code: int) -> tuple[dict[str, bool], str]:
+        """Return the capabilities, and a line for each problem."""
+        report = json.loads(self.run(name, 'tallystick bank check "$NAME" --json', exit_code))
+        problems = [entry for entry in report["findings"] if entry["severity"] != "ok"]
+        assert all(entry["remedy"] for entry in problems), problems
+        lines = ("{severity} {subject}: {message}".format_map(entry) for entry in problems)
+        return report["can"], "\n".join(lines)
+
+    def wait_for_check(self, folder: str, text: str) -> None:
+        """Repeat bank-a's check, because screening the directory lags behind a change."""
+        command = f"tallystick bank check {folder} || :"
+        wait_until(lambda: text in self.run("bank-a", command), f"no {text!r}", BUSY_S)
+
+    def write_files(self) -> None:
+        for name in BANKS:
+            settings = insert_keys(find_blocks("toml")[0])
+            for old, new in FOR_BANK_B.items() if name == "bank-b" else ():
+                settings = settings.replace(old, new)
+            assert self.path(name, "bank.toml").exists()
+            self.path(name, "bank.toml").write_text(settings)
+            self.path(name, "example.csv").write_text(find_blocks("csv")[0])
+        (self.machines["bank-a"].folder / "payment.xml").write_text(find_blocks("xml")[0])
+
+    def follow_guide(self) -> None:
+        for who, script in read_steps():
+            if "setup-approval,network" in script:
+                old, new = (line[1:] for line in find_blocks("diff")[0].splitlines())
+                file = self.path("bank-a", "bank.toml")
+                line = re.escape(old.partition("=")[0]) + ".*"
+                file.write_text(re.sub(line, insert_keys(new), file.read_text()))
+            if "bank backup" in script:  # once the new reviewer has restarted the fraud service
+                self.wait_for_output("bank-a", "The bank is ready.", 2)
+            if "bank check" in script:
+                self.wait_for_check("$NAME", "screen: yes")
+            if "bank run" in script:
+                self.output += self.start(BANKS, script)
+            elif who == "bank-a's offline machine":
+                self.output += self.run("bank-a", f'cd "$OFFLINE"\n{script}')
+            elif who in ("every bank", *PARTIES):
+                self.output += self.run_together(BANKS if who == "every bank" else (who,), script)
+
+
+@pytest.fixture(scope="module")
+def banks(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Banks]:
+    if reason := find_unavailable_reason():
+        pytest.skip(reason)
+    with create_machines(tmp_path_factory.mktemp("banks"), PARTIES) as machines:
+        banks = Banks(machines, tmp_path_factory.mktemp("storage"))
+        banks.run("bank-a", CHARTER)
+        for command in FOUNDING:
+            banks.run_together(PARTIES, command)
+        banks.write_files()
+        banks.follow_guide()
+        yield banks
+
+
+def test_operator_runs_three_commands_up_to_first_payment() -> None:
+    steps = read_steps()
+    last = next(index for index, (_, script) in enumerate(steps) if "iso send" in script)
+    scripts = [script for who, script in steps[: last + 1] if who != "central-bank"]
+    commands = [line for line in "".join(scripts).splitlines() if not line.startswith("#")]
+    assert len(commands) == 3 <= 5
+    assert not re.search(r"[;|&]|\$\(|[0-9a-f]{40}", "".join(commands))
+
+
+def test_postgresql_and_hsm_are_one_line_each(tmp_path: Path) -> None:
+    settings, lines = find_blocks("toml")
+    (tmp_path / "bank.toml").write_text(lines + insert_keys(settings))
+    bank = read_bank_settings(tmp_path)
+    assert (len(lines.splitlines()), bank.database[:11], bank.hsm[:7]) == (
+        2,
+        "postgresql:",
+        "pkcs11:",
+    )
+
+
+def test_guide_prints_its_output_and_delivers_payment(banks: Banks) -> None:
+    for line in ("<TxSts>ACSC</TxSts>", *"".join(find_blocks("text")).splitlines()):
+        assert line in banks.output
+    received = banks.path("bank-b", "iso/messages/received")
+    wait_until(
+        lambda: any(UETR in file.read_text() for file in received.glob("*.xml")),
+        "the other bank's hub did not get the message",
+        BUSY_S,
+    )
+    assert "reviewers: Carla Diaz, Erin Okafor." in banks.output
+
+
+def test_payment_to_listed_party_opens_case_and_does_not_settle(banks: Banks) -> None:
+    message = find_blocks("xml")[0].replace("Corner Bakery", "Drovenhal Shipping")
+    message = message.replace("9d01", "9d02").replace("M-1", "M-2").replace("1250.75", "75.00")
+    (banks.machines["bank-a"].folder / "listed.xml").write_text(message)
+    response = banks.run(
+        "bank-a", "tallystick iso send listed.xml --config $NAME/iso/iso.toml || :"
+    )
+    assert re.search("<TxSts>(RJCT|PDNG)<", response)
+    hits = "tallystick hits list --network $NAME --token-file $NAME/tokens/erin-okafor.jwt"
+    wait_until(lambda: "Drovenhal" in banks.run("bank-a", hits), "no hit is listed", BUSY_S)
+
+
+def test_backup_has_no_root_key_or_guard(banks: Banks) -> None:
+    names = {path.name for path in Path(banks.variables["KEY_BACKUPS"]).rglob("*")}
+    assert {"gateway.json", "hub-keys", "attester.json", "storage.key", "vote.key"} <= names
+    assert not names & {"guard", "wallets", "data", "books.sqlite", "messages"}
+
+
+def test_second_copy_is_refused_and_sigkill_leaves_only_launched_node(banks: Banks) -> None:
+    assert "already running" in banks.run("bank-a", 'tallystick bank run "$NAME" 2>&1', 1)
+    assert len(banks.list_servers("bank-a")) == 6
+    banks.stop("bank-a", "KILL")
+    assert banks.list_servers("bank-a") == ["node run"]
+
+
+@contextmanager
+def edited(file: Path, edit: Callable[[bytes], bytes]) -> Iterator[None]:
+    content = file.read_bytes()
+    file.write_bytes(edit(content))
+    try:
+        yield
+    finally:
+        file.write_bytes(content)
+
+
+def describe_backup(banks: Banks) -> str:
+    findings = check_last_backup(banks.path("bank-a", ""))
+    return "\n".join(f"{finding.severity.name} {finding.message}" for finding in findings)
+
+
+@pytest.mark.parametrize(
+    ("storage", "pattern"),
+    [
+        ("BACKUPS", "*/books-*/books.sqlite"),
+        ("BACKUPS", "*/ledger/rows-000000.seg"),
+        ("KEY_BACKUPS", "*/people-keys-*"),
+        ("KEY_BACKUPS", "*/folder/iso/hub-keys"),
+    ],
+)
+def test_damaged_backup_would_not_restore(banks: Banks, storage: str, pattern: str) -> None:
+    assert "ERROR" not in describe_backup(banks)
+    (file,) = Path(banks.variables[storage]).glob(pattern)
+    with edited(file, lambda content: content[:-1]):
+        assert re.match(
+            f"ERROR .* would not restore: {re.escape(str(file))}", describe_backup(banks)
+        )
+
+
+def test_backup_is_outdated_by_time_new_keys_and_another_database(
+    banks: Banks, monkeypatch
+) -> None:
+    assert "Changed" not in describe_backup(banks)
+    assert "same file system" in describe_backup(banks)
+    with edited(banks.path("bank-a", "iso/hub-keys"), bytes.upper):
+        assert "WARNING Changed since the backup: iso/hub-keys." in describe_backup(banks)
+    monkeypatch.setattr(backup, "AGE_MAX", timedelta(0))
+    assert "more than a day old" in describe_backup(banks)
+    other = b"sqlite:///" + bytes(banks.path("bank-b", "books/books.sqlite"))
+    config = banks.path("bank-a", "books/books.toml")
+    with edited(config, lambda text: text.replace(b"sqlite:///books.sqlite", other)):
+        assert "made from another books database" in describe_backup(banks)
+
+
+def test_check_reports_expired_tokens_and_unfinished_setup(banks: Banks, monkeypatch) -> None:
+    bank_checks = checks.BankChecks(banks.path("bank-a", ""))
+    assert [finding.severity.name for _, finding in bank_checks.check_files()] == ["OK"]
+    monkeypatch.setattr(checks, "time", SimpleNamespace(time=lambda: time.time() + 400 * 86_400))
+    approval_file = banks.path("bank-a", "setup-approval.json")
+    approval_file.touch()
+    messages = {finding.message: names for names, finding in bank_checks.check_files()}
+    approval_file.unlink()
+    assert messages["The token of anna-meier has expired."] == ("approve",)
+    assert messages["The token of hub has expired."] == ("send",)
+    assert f"{approval_file} has not been applied." in messages
+    config = banks.path("bank-a", "iso/iso.toml")
+    with edited(config, lambda text: text.replace(b"= true", b"= false")):
+        results = checks.BankChecks(banks.path("bank-a", "")).check_files()
+        assert {"approvals", "incoming"} <= {finding.subject for _, finding in results}
+
+
+@pytest.mark.parametrize("cause", ["invalid", "another TLS key"])
+async def test_check_reports_unusable_descriptor(banks: Banks, monkeypatch, cause: str) -> None:
+    async def verify(_: object) -> None:
+        if cause == "invalid":
+            raise Refused(RejectReason.BAD_SIGNATURE, "the root keys have changed")
+
+    monkeypatch.setattr(checks, "spki_hash", lambda _: b"")
+    admin = SimpleNamespace(cards=SimpleNamespace(check=verify))
+    finding = await checks.BankChecks(banks.path("bank-a", ""))._check_own_gateway(admin)
+    assert (finding.severity.name, cause in finding.message) == ("ERROR", True)
+
+
+def test_units_are_ordered_keep_installed_names_and_get_no_root_key(banks: Banks, tmp_path) -> None:
+    folder = banks.path("bank-a", "")
+    node, *_ = build_units(folder, "b", tmp_path, with_node=True)
+    (tmp_path / UNITS_DIR).mkdir(parents=True)
+    (tmp_path / UNITS_DIR / "tallystick-old.service").write_text(node.text)
+    _, books, fraud, gateway = build_units(folder, "b", tmp_path, with_node=True)
+    signing_keys = {folder / "iso/gateway.json", folder / "fraud/attester.json"}
+    assert [len(signing_keys & set(unit.hidden)) for unit in (books, fraud, gateway)] == [2, 1, 1]
+    assert "Type=notify" in fraud.text
+    earlier = "tallystick-old.service tallystick-b-books.service tallystick-b-fraud.service"
+    assert f" {earlier}\n" in gateway.text
+    root_key = b"../wallets/bank-a.keystore.json"
+    with (
+        edited(folder / "iso/iso.toml", lambda text: text.replace(b"gateway.json", root_key)),
+        pytest.raises(OperationalError, match="unlocks a root key"),
+    ):
+        build_units(folder, "b", tmp_path, with_node=True)
+
+
+def test_check_reports_stopped_services(banks: Banks) -> None:
+    can, problems = banks.check("bank-a", 1)
+    assert [name for name, is_able in can.items() if is_able] == ["restore"]
+    for text in ("error books: No response", "error gateway: No response", "error fraud: "):
+        assert text in problems
+    assert "warning descriptor: No response" in problems
+    assert "Could not be checked" not in problems
+
+
+def test_check_reports_root_keys_missing_backup_and_unreachable_bank(banks: Banks) -> None:
+    can, problems = banks.check("bank-b", 1)
+    assert [name for name, is_able in can.items() if not is_able] == ["send", "restore"]
+    for text in ("warning root keys: ", "warning bank-a: No response", "No backup has been made"):
+        assert text in problems
+
+
+def test_restored_bank_remembers_its_payment(banks: Banks) -> None:
+    (latest,) = Path(banks.variables["BACKUPS"]).iterdir()
+    banks.run("bank-a", f"TIME={latest.name}\n" + dict(read_steps())["bank-a's new machine"])
+    banks.run("bank-a", 'cp "$NAME/example.csv" restored\ntallystick bank setup restored --yes')
+    banks.start(("bank-a",), "tallystick bank run restored --no-node")
+    response = banks.run("bank-a", "tallystick iso send payment.xml --config restored/iso/iso.toml")
+    assert "<TxSts>ACSC</TxSts>" in response
+    banks.wait_for_check("restored", "screen: yes")
+    payee_funds = banks.run("bank-b", 'tallystick bank check "$NAME" || :')
+    assert "ok      funds: 1,250.75 USD." in payee_funds  # paid once, and not the listed payment
+
+
+def test_run_starts_node_after_reboot_and_stops_everything(banks: Banks) -> None:
+    banks.run("bank-b", 'kill -KILL "$(cat "$NAME/run/in-use")" "$(cat "$NAME/node/node.pid")"')
+    wait_until(lambda: not banks.list_servers("bank-b"), "a process survived", BUSY_S)
+    can, problems = banks.check("bank-b", 1)
+    assert not any(can.values())
+    assert "error node: No response" in problems
+    assert "error ledger: Could not be checked" in problems
+    assert "node: started" in banks.start(("bank-b",), 'tallystick bank run "$NAME"')
+    banks.stop("bank-b", "TERM")
+    banks.wait_for_output("bank-b", "stopped: gateway, fraud, books, node")
+    assert banks.list_servers("bank-b") == []

@@ -1,0 +1,950 @@
+"""Sets up two banks with `bank setup` on one founded network, and changes them afterwards.
+
+`alpha` has the validator, one root key and the asset. `beta` has an observer and two root keys,
+and a file from before `four_eyes`.
+Each test asks for the `Stage` that it needs. Sorted by stage, they all share one network.
+"""
+
+import asyncio
+import json
+import os
+import re
+import shutil
+import signal
+import ssl
+import subprocess
+import sys
+import threading
+import time
+import tomllib
+import urllib.error
+import urllib.request
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from enum import IntEnum, auto
+from importlib.util import find_spec
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+from uuid import uuid4
+
+import pytest
+from typer.testing import CliRunner
+
+from servers.collector import run_collector
+from tallystick import BlockingWallet, LocalSigner, open_signer
+from tallystick.__main__ import app
+from tallystick.cli.bank import restored_folder, setup_run
+from tallystick.cli.bank.backup import check_last_backup
+from tallystick.cli.bank.checks import BankChecks
+from tallystick.cli.bootstrap.tokens import load_issuer
+from tallystick.cli.founding.node_process import is_node_running
+from tallystick.common.fallback_tokens import read_unverified_claims
+from tallystick.network.proofs.governance_records import APPOINTMENT
+from tallystick.services.books.backup.sqlite_store import SqliteStore
+from tallystick.services.books.compliance.screening.signed_log import add_signature, list_proposals
+from tallystick.services.books.database.store.backup_status import read_backup_status
+from tallystick.services.fraud.config import load_config as load_fraud_config
+from tallystick.services.fraud.config import query_books
+from tallystick.services.fraud.monitoring.rule_file import parse_rules
+from tallystick.services.fraud.monitoring.rule_store import RuleStore
+from tallystick.services.iso.config import load_config as load_gateway_config
+from tallystick.services.personal_data.payee_entry import bic_identifier, build_payee
+from tallystick.testing import free_base_port
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.screening_statements import compute_statement_digest
+from tests.books.postgres import server
+from tests.e2e.deployment.ceremony import Ceremony, wait_until
+from tests.e2e.gateway.stepped_gateway import build_message
+from tests.traces import HUB_SPAN_ID, TRACE_ID, TRACEPARENT, Collector, require_sdk
+
+__all__ = ["server"]
+pytestmark = pytest.mark.timeout(600)
+
+LIST = "id,schema,name,aliases\nNK-1,Company,Drovenhal Shipping,\n"
+NEW_ASSET = """
+asset = [{ code = "CHF", issuer = "alpha", supply_cap = "1000000.00" }]
+limit = [{ asset = "CHF", tier = 3, one_payment = "100.00", in_24_hours = "100.00" }]
+"""
+TRACE_PARENTS = {
+    ("gateway", "POST /v1/iso20022"): {"hub"},
+    ("gateway", "validate message"): {"POST /v1/iso20022"},
+    ("gateway", "process payment"): {"validate message"},
+    ("gateway", "send message"): {"process payment"},
+    ("gateway", "receive message"): {"send message"},
+    ("gateway", "submit payment"): {"process payment"},
+    ("node", "POST /v1/transactions"): {"submit payment"},
+    ("fraud", "assess payment"): {"validate message"},
+    ("books", "index payment"): {"validate message", "receive message"},
+    ("gateway", "deliver response"): {"validate message"},
+    ("gateway", "deliver message"): {"receive message"},
+}
+"""The parents of each span of a payment, by service and name."""
+
+
+def run(*arguments, code=0):
+    result = CliRunner().invoke(app, list(map(str, arguments)), catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result
+
+
+class Bank:
+    def __init__(self, root: Path, name: str) -> None:
+        self.root, self.name, self.folder = root, name, root / name
+        self.approval_file = self.folder / "setup-approval.json"
+        self.public_file = root / "exchange" / f"{name}.bank.json"
+
+    def create_key(self, person: str) -> str:
+        signer = LocalSigner.generate()
+        self.keystore(person).write_text(json.dumps(signer.to_keystore("secret", True)))
+        return signer.key.hex()
+
+    def keystore(self, person: str) -> Path:
+        return self.root / f"{self.name}-{person}.json"
+
+    def unlock(self, person: str) -> tuple[object, ...]:
+        return "--keystore", self.keystore(person), "--password-file", self.root / "password"
+
+    def fill_in(self, bic: str) -> None:
+        """Complete the file that `network launch` wrote."""
+        port = free_base_port(2)
+        (self.folder / "own.csv").write_text(LIST)
+        self.edit('bic = ""', f'bic = "{bic}"\nfraud_listen = "127.0.0.1:{port + 1}"')
+        self.edit(":7691", f":{port}")
+        self.edit(f'"../{self.name}-inbox"', '"../exchange"')
+        self.edit("[lists]", '[lists]\nown = "own.csv"')
+        self.add("approvers", "Anna Meier", "Ben")
+        self.add("reviewers", "Carla Díaz", "Dev")
+
+    def add(self, table: str, *people: str) -> None:
+        lines = "".join(f'\n"{person}" = "{self.create_key(person)}"' for person in people)
+        self.edit(f"[{table}]", f"[{table}]{lines}")
+
+    def edit(self, old: str, new: str, file: str = "bank.toml") -> None:
+        text = (self.folder / file).read_text()
+        assert old in text
+        (self.folder / file).write_text(text.replace(old, new, 1))
+
+    def rename(self, name: str) -> None:
+        (line,) = re.findall('(?m)^name = ".*"', (self.folder / "bank.toml").read_text())
+        self.edit(line, f'name = "{name}"')
+
+    def stop_node(self) -> None:
+        if is_node_running(node := self.folder / "node/node.toml"):
+            os.kill(int(node.with_suffix(".pid").read_text()), signal.SIGKILL)
+            wait_until(lambda: not is_node_running(node))
+
+    def set_up(self, *options, code=0):
+        arguments = "bank", "setup", self.folder, "--yes", "--json", "--timeout", 0, *options
+        return json.loads(run(*arguments, code=code).stdout)
+
+    def fail_setup(self, *options) -> str:
+        return run("bank", "setup", self.folder, "--yes", *options, code=1).output
+
+    def screen(self, *arguments, code=0) -> None:
+        options = "--config", self.folder / "fraud/fraud.toml", "--bank", self.name
+        run("fraud", "screening", *arguments, *options, code=code)
+
+    def approve_screening_changes(self) -> None:
+        """Sign as both reviewers in the database, because the books service does not run."""
+
+        def sign(connection):
+            for proposal in list_proposals(connection, 1):
+                for name in ("Carla Díaz", "Dev"):
+                    signer = LocalSigner.from_keystore(self.keystore(name), "secret")
+                    signature = signer.sign(compute_statement_digest(proposal.statement))
+                    add_signature(connection, 1, proposal.change, signature.hex())
+
+        config = load_fraud_config(self.folder / "fraud/fraud.toml")
+        query_books(config, lambda books: books.database.write_durably(sign))
+
+    def back_up(self, *options, keys="keys", code=0):
+        folders = "--to", self.root / "data", "--keys-to", self.root / keys
+        return run("bank", "backup", self.folder, *folders, "--json", *options, code=code)
+
+    def sign_offline(self, *signing, code=0):
+        offline = self.root / "offline"
+        offline.mkdir(exist_ok=True)
+        for file in ("network.json", "genesis.json"):
+            shutil.copy(self.folder / file, offline)
+        arguments = "approval", "sign", self.approval_file, "--network", offline, *signing
+        return run(*arguments, code=code).output
+
+    def read(self, *arguments):
+        options = "--network", self.folder, "--token-file", self.folder / "tokens/fraud.jwt"
+        return json.loads(run(*arguments, *options, "--json").stdout)
+
+    def connect(self) -> BlockingWallet:
+        token = (self.folder / "tokens" / f"{self.name}.jwt").read_text()
+        return BlockingWallet.connect(self.folder, token=token)
+
+    def list_files(self) -> dict[Path, bytes]:
+        files = (path for path in self.folder.rglob("*") if path.is_file())
+        return {path: path.read_bytes() for path in files if "node" not in path.parts[-4:]}
+
+    def read_active_rules(self):
+        config = load_fraud_config(self.folder / "fraud/fraud.toml")
+        store = RuleStore(config.rules, config.monitoring[0], {})
+        return store.load(store.read_state().active).rules
+
+    def request_status(self, token: str) -> int:
+        (books,) = json.loads((self.folder / "network.json").read_text())["books"]
+        trust = ssl.create_default_context(cafile=self.folder / books["certificate"])
+        headers = {"Authorization": f"Bearer {token}"}
+        request = urllib.request.Request(f"{books['url']}/v1/payees", headers=headers)
+        try:
+            with urllib.request.urlopen(request, context=trust, timeout=60) as response:
+                return response.status
+        except urllib.error.HTTPError as error:
+            return error.code
+
+    def call(self, address: str, certificate: Path, token: str, body=None, **headers) -> bytes:
+        trust = ssl.create_default_context(cafile=certificate)
+        headers["Authorization"] = f"Bearer {(self.folder / 'tokens' / token).read_text().strip()}"
+        request = urllib.request.Request(address, body, headers)
+        try:
+            with urllib.request.urlopen(request, context=trust, timeout=60) as response:
+                return response.read()
+        except urllib.error.HTTPError as error:
+            return error.read()
+
+    def call_gateway(self, path: str, body=None, **headers) -> bytes:
+        (books,) = json.loads((self.folder / "network.json").read_text())["books"]
+        address = json.loads(self.public_file.read_text())["gateway"]["url"] + path
+        return self.call(address, self.folder / books["certificate"], "hub.jwt", body, **headers)
+
+    @contextmanager
+    def running(self, node_option="--no-node", **variables: str) -> Iterator[None]:
+        command = [sys.executable, "-m", "tallystick", "bank", "run", str(self.folder), node_option]
+        env = os.environ | variables
+        streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        with subprocess.Popen(command, text=True, env=env, **streams) as process:
+            try:
+                output = ""
+                while "The bank is ready" not in output:
+                    line = process.stdout.readline()
+                    assert line, output
+                    output += line
+                process.stdout.close()  # the bank must outlive the reader of its output
+                yield
+            finally:
+                process.terminate()
+        assert process.returncode == 0
+
+
+def unlock_root(bank: Bank) -> tuple[object, ...]:
+    """Return the options for a generated root key that has been moved offline."""
+    key = bank.root / "vault" / bank.name
+    return "--keystore", f"{key}.keystore.json", "--password-file", f"{key}.password"
+
+
+@contextmanager
+def found_network(root: Path, collector: Collector) -> Iterator[tuple[Bank, Bank]]:
+    (root / "password").write_text("secret")
+    alpha, beta = Bank(root, "alpha"), Bank(root, "beta")
+    for holder in ("root-1", "root-2"):
+        beta.create_key(holder)
+    ceremony = Ceremony(root)
+    ceremony.key_options["beta"] = (*beta.unlock("root-1"), *beta.unlock("root-2"))
+    terms = "--validator alpha --bank beta:alpha --observer beta --governor alpha"
+    try:
+        ceremony.countersign(("alpha", "beta"), *terms.split(), "--asset", "EUR")
+        with pytest.MonkeyPatch.context() as patch:  # the nodes accept only alpha's traces
+            for variable, value in (collector.variables | {"TALLYSTICK_TRACE_BANKS": "1"}).items():
+                patch.setenv(variable, value)
+            for name in ceremony.founders:
+                ceremony.launch_in_new_process(name, 0)
+        ceremony.finish("alpha", "beta")
+        alpha.fill_in("BANKDEFF")
+        beta.fill_in("BANKFRPP")
+        beta.edit("four_eyes = true", "# four_eyes = true")
+        yield alpha, beta
+    finally:
+        ceremony.stop_nodes()
+
+
+class Stage(IntEnum):
+    FOUNDED = auto()
+    ALPHA_SET_UP = auto()
+    BOTH_SET_UP = auto()
+    CONNECTED = auto()
+    """Each bank has accepted the other's file."""
+    PAID = auto()
+    """alpha's root key is offline, and `exchange_payments` has run."""
+    CHANGED = auto()
+    """alpha's root key is offline. Names, people, assets, limits and databases may have changed."""
+    MOVED = auto()
+    """alpha's gateway or beta's keys may be out of reach."""
+
+
+class SharedNetwork(ExitStack):
+    """Brings the banks to a stage, on a new network if they are already past it."""
+
+    def __init__(self, folders: pytest.TempPathFactory) -> None:
+        super().__init__()
+        self.folders = folders
+        self.stage: Stage | None = None
+
+    def prepare(self, stage: Stage, leaves: Stage | None = None) -> tuple[Bank, Bank]:
+        """Return the banks at `stage`, for a test that takes them to the stage `leaves`."""
+        if self.stage is None or self.stage > stage:
+            self.close()
+            self.collector = Collector(*self.enter_context(run_collector()))
+            root = self.folders.mktemp("banks")
+            self.banks = self.enter_context(found_network(root, self.collector))
+            self.stage = Stage.FOUNDED
+        alpha, beta = self.banks
+        steps = range(self.stage + 1, stage + 1)
+        if Stage.ALPHA_SET_UP in steps:
+            alpha.set_up()
+        if Stage.BOTH_SET_UP in steps:
+            beta.edit("# banks = [", "banks = [")
+            beta.set_up("--password-file", beta.root / "password")
+        if Stage.CONNECTED in steps:
+            alpha.edit("# banks = [", "banks = [")
+            alpha.set_up()
+        if Stage.PAID in steps:
+            shutil.move(alpha.folder / "wallets", alpha.root / "vault")
+            if stage is Stage.PAID:
+                with exchange_payments(alpha, beta, self.collector):
+                    pass
+        self.stage = leaves or stage
+        return self.banks
+
+
+@pytest.fixture(scope="module")
+def shared_network(tmp_path_factory) -> Iterator[SharedNetwork]:
+    with SharedNetwork(tmp_path_factory) as network:
+        yield network
+
+
+@pytest.fixture
+def network(shared_network, request) -> Iterator[SharedNetwork]:
+    """The shared network, which is not used again after a failure."""
+    failure_count = request.session.testsfailed
+    yield shared_network
+    if request.session.testsfailed > failure_count:
+        shared_network.stage = None
+
+
+@pytest.fixture
+def banks(network) -> tuple[Bank, Bank]:
+    """Two connected banks, for a test that undoes its changes."""
+    return network.prepare(Stage.CONNECTED)
+
+
+def test_all_problems_are_reported_with_their_lines_before_any_change(network) -> None:
+    alpha, _ = network.prepare(Stage.FOUNDED)
+    path = alpha.folder / "bank.toml"
+    original = path.read_text()
+    edits = {
+        '# database = "postgresql://tallystick@db.example/books"': (
+            f'database = "postgresql://bank:hunter2@127.0.0.1:{free_base_port(1)}/books"'
+        ),
+        "# hsm = ": "hsm = ",
+        "# banks = [": 'banks = ["betta", ',
+        '"own.csv"': '"absent.csv"',
+        '"EUR"': '"EURO"',
+        "embargoes": "embargos",
+    }
+    for old, new in edits.items():
+        alpha.edit(old, new)
+    alpha.edit("/usr/lib/softhsm/libsofthsm2.so", str(alpha.root / "absent.so"))
+    lines = path.read_text().splitlines()
+    files = alpha.list_files()
+
+    output = run("bank", "setup", path, "--yes", code=1).output
+
+    for new in edits.values():
+        number = next(index for index, line in enumerate(lines, 1) if new in line)
+        assert f"bank.toml: line {number}: " in output
+    assert "did you mean 'beta'" in output
+    assert "hunter2" not in output
+    assert alpha.list_files() == files
+    path.write_text(original)
+
+
+def test_plan_changes_nothing_until_it_is_confirmed(network) -> None:
+    alpha, _ = network.prepare(Stage.FOUNDED)
+    files = alpha.list_files()
+    plan = alpha.set_up("--dry-run")["plan"]
+    assert "Open the issuer account." in plan
+    assert "not confirmed" in run("bank", "setup", alpha.folder, code=1).output
+    assert alpha.list_files() == files
+
+
+def test_setup_resumes_after_an_interruption_at_every_step(network, monkeypatch) -> None:
+    alpha, _ = network.prepare(Stage.FOUNDED, leaves=Stage.ALPHA_SET_UP)
+    send, apply = Wallet.send, setup_run.SetupRun.apply_changes
+    sent, applied = [], set()
+
+    async def lose_response(wallet, transaction, **options):
+        await send(wallet, transaction, **options)
+        sent.append(transaction)
+        raise OSError("interrupted")
+
+    async def stop_after_new_change(setup, changes):
+        for change in changes:
+            await apply(setup, [change])
+            if change.description not in applied:
+                applied.add(change.description)
+                raise OSError("interrupted")
+
+    monkeypatch.setattr(Wallet, "send", lose_response)
+    monkeypatch.setattr(setup_run.SetupRun, "apply_changes", stop_after_new_change)
+    for _ in range(40):
+        result = CliRunner().invoke(app, ["bank", "setup", str(alpha.folder), "--yes"])
+        if "interrupted" not in result.output:
+            break
+    monkeypatch.undo()
+
+    assert result.exit_code == 0, result.output
+    report = alpha.set_up()
+    assert report["plan"] == []
+    opened = [transaction for transaction in sent if type(transaction).__name__ == "OpenAccount"]
+    assert len(opened) == len(report["accounts"]) == 8
+    settlement = alpha.read(
+        "account", "show", "--account", report["accounts"]["settlement-account"]
+    )
+    assert (settlement["threshold"], len(settlement["keys"])) == (2, 3)
+    assert not list(alpha.folder.glob("keys/temporary*"))
+    assert not alpha.approval_file.exists()
+    assert len(alpha.read_active_rules()) >= 5
+
+
+def test_two_root_keys_sign_the_whole_plan_in_one_file(network) -> None:
+    _, beta = network.prepare(Stage.ALPHA_SET_UP, leaves=Stage.BOTH_SET_UP)
+    beta.edit("# banks = [", "banks = [")
+    report = beta.set_up("--no-root-keys", code=3)
+    assert report["missing_signatures"] == {"root": 2, "approvers": 0}
+    assert not beta.public_file.exists()
+    assert "nothing in" in beta.sign_offline(*beta.unlock("Dev"), code=2)
+    shown = beta.sign_offline(*beta.unlock("root-1"))
+    assert "up to 100,000.00 EUR per payment" in shown
+    assert "BANKFRPP" in shown
+    assert beta.set_up("--no-root-keys", code=3)["missing_signatures"]["root"] == 1
+    assert "all required signatures" in beta.sign_offline(*beta.unlock("root-2"))
+
+    report = beta.set_up("--no-root-keys")
+
+    assert report["status"] == "complete"
+    assert "issuer" not in report["accounts"]
+
+
+def test_setup_ignores_an_altered_bank_file_and_waits_for_a_valid_one(network) -> None:
+    alpha, beta = network.prepare(Stage.BOTH_SET_UP, leaves=Stage.CONNECTED)
+    original = beta.public_file.read_text()
+    alpha.edit("# banks = [", "banks = [")
+
+    async def plan_with_listed_bic():
+        async with setup_run.open_setup(alpha.folder, None, print) as setup:
+            store = setup._store
+            await store.replace_payees((), [build_payee("Third Bank", b"3" * 20, bic="BANKFRPP")])
+            plan = await setup.plan()
+            await store.replace_payees(await store.find_payees(bic_identifier("BANKFRPP")), [])
+            return plan.unsigned, plan.missing_banks
+
+    assert asyncio.run(plan_with_listed_bic()) == ([], ["beta"])
+    beta.public_file.write_text(original.replace("BANKFRPP", "BANKITMM"))
+    report = alpha.set_up(code=3)
+    assert report["missing_banks"] == ["beta"]
+    assert any("was altered" in warning for warning in report["warnings"])
+    threading.Timer(2, (beta.root / "exchange/attachment (1).txt").write_text, [original]).start()
+    assert alpha.set_up("--timeout", 120)["status"] == "complete"
+    beta.public_file.unlink()
+    beta.public_file.symlink_to(beta.root / "password")
+    assert beta.set_up()["plan"][-1].startswith("Publish BANKFRPP")
+    assert (beta.root / "password").read_text() == "secret"
+    impostor = shutil.copy(beta.public_file, beta.root / "alpha.bank.json")
+    refusal = run(
+        "issue", impostor, "1", "EUR", "--network", alpha.folder, "--as", "issuer", code=2
+    )
+    assert "is the file of beta" in refusal.output
+
+
+def test_tokens_stay_revocable_after_the_state_file_is_lost(banks) -> None:
+    alpha, _ = banks
+    state_file = alpha.folder / "setup-state.json"
+    token_ids = json.loads(state_file.read_text())["token_ids"]
+    state_file.unlink()
+    assert "setup-state.json was lost" in alpha.set_up()["warnings"][0]
+    assert json.loads(state_file.read_text())["token_ids"] == token_ids
+
+
+@pytest.fixture
+def edited_bank(banks) -> Iterator[Bank]:
+    """A bank whose settings and list are put back in force afterwards."""
+    alpha, _ = banks
+    files = {name: (alpha.folder / name).read_bytes() for name in ("bank.toml", "own.csv")}
+    yield alpha
+    for name, content in files.items():
+        (alpha.folder / name).write_bytes(content)
+    if "Not in force yet" in str(alpha.set_up(*alpha.unlock("Anna Meier"))["warnings"]):
+        alpha.approve_screening_changes()
+        assert "Not in force yet" not in str(alpha.set_up()["warnings"])
+
+
+def test_setup_renews_expired_tokens_but_signs_no_foreign_claims(banks) -> None:
+    alpha, beta = banks
+    tokens = alpha.folder / "tokens"
+    claims = {path: read_unverified_claims(path.read_text()) for path in tokens.glob("*.jwt")}
+    for path, old in claims.items():
+        path.write_text(load_issuer(tokens).sign_claims(old | {"exp": 1}))
+    findings = [finding for _, finding in BankChecks(alpha.folder).check_files()]
+    remedies = [finding.remedy for finding in findings if finding.subject == "expiry"]
+    assert remedies == [f"tallystick bank setup {alpha.folder}"] * len(claims)
+    visitor = Path(shutil.copy(tokens / "operator.jwt", tokens / "visitor.jwt"))
+
+    alpha.set_up()
+
+    for path, old in claims.items():
+        new = read_unverified_claims(path.read_text())
+        assert new["exp"] > time.time() + 360 * 86_400
+        assert all(
+            new.get(name) == old.get(name) for name in ("sub", "scope", "participant", "jti")
+        )
+    assert read_unverified_claims(visitor.read_text())["exp"] == 1
+    books = tokens / "books.jwt"
+    books.replace(visitor)
+    books.write_text(load_issuer(beta.folder / "tokens").sign_claims(claims[books] | {"exp": 1}))
+    assert alpha.set_up("--dry-run")["plan"] == []
+    visitor.replace(books)
+
+
+def test_bad_list_blocks_neither_other_lists_nor_a_removal(edited_bank) -> None:
+    bank = edited_bank
+    (bank.folder / "bad.csv").write_text("<html>403 Forbidden</html>")
+    (bank.folder / "good.csv").write_text("id,schema,name,aliases\n1,Company,Quarnwick Metals,\n")
+    bank.edit('own = "own.csv"', 'renamed = "bad.csv"\ngood = "good.csv"')
+    bank.edit('"Ben" = ', '# "Ben" = ')
+    output = bank.fail_setup(*bank.unlock("Anna Meier"))
+    assert "lists.renamed: " in output
+    assert "done: Revoke the tokens of ben." in output
+    assert re.search("done: Make the approvers .*: Anna Meier. This removes the key", output)
+    for name in ("Quarnwick Metals", "Drovenhal Shipping"):
+        bank.screen("check", name, code=3)
+
+
+def test_list_with_a_future_date_is_reported_and_then_replaced(edited_bank) -> None:
+    bank, header = edited_bank, "id,schema,name,aliases,last_seen\n"
+    (bank.folder / "own.csv").write_text(f"{header}1,Company,Tolvermere Trading,,2999-01-01\n")
+    assert "dated 2999-01-01, which is in the future" in bank.fail_setup()
+    (bank.folder / "own.csv").write_text(f"{header}2,Company,Zandovar Freight,,2025-01-01\n")
+    (line,) = bank.set_up()["plan"]
+    assert line.startswith("Import the list own. Entries: 1. No longer listed: 2. Beyond the")
+
+
+def test_four_eyes_is_turned_off_only_with_signatures(edited_bank) -> None:
+    bank = edited_bank
+    bank.edit("four_eyes = true", "")
+    assert "Not in force yet: Stop requiring" in str(bank.set_up()["warnings"])
+    bank.screen("set", "--no-dual-clearing", code=1)
+    bank.approve_screening_changes()
+    assert bank.set_up()["plan"] == []
+    bank.screen("set", "--no-dual-clearing")
+
+
+def test_plan_shows_what_it_undoes(edited_bank) -> None:
+    bank = edited_bank
+    bank.screen("embargo", "CU", "KP")
+    bank.edit("embargoes = []", 'embargoes = ["KP", "DE"]')
+    bank.edit('per_day = "1,000,000.00"', 'per_day = "2,000,000.00"')
+    bank.edit('"Dev" = ', '# "Dev" = ')
+    bank.add("reviewers", "Fay")
+    output = run("bank", "setup", bank.folder, code=1).output  # it is not confirmed
+    for text in (
+        "Lift the embargo on CU,",
+        "The embargo on DE, the country of your BIC",
+        "This replaces 100,000.00 EUR per payment and 1,000,000.00 a day.",
+        "This adds Fay. This removes reviewer dev",
+    ):
+        assert text in output
+
+
+def test_templates_time_zone_and_customer_limit_reach_the_services(edited_bank) -> None:
+    bank = edited_bank
+    ((_, warning),) = BankChecks(bank.folder).check_time_zone()
+    assert "future-dated" in warning.message
+    for line in ("time_zone =", "[[customer_limit]]", "asset =", "per_payment =", "per_day ="):
+        bank.edit(f"# {line}", line)
+    bank.set_up()
+    gateway = load_gateway_config(bank.folder / "iso/iso.toml")
+    assert gateway.customer_limit[0].per_day == "25000"
+    assert tomllib.loads(gateway.books.read_text())["time_zone"] == "Europe/Berlin"
+    assert not list(BankChecks(bank.folder).check_time_zone())
+
+
+def test_backup_keeps_another_banks_backups_and_records_a_failure(banks) -> None:
+    alpha, beta = banks
+    own, other = (Path(json.loads(bank.back_up().stdout)["folder"]) for bank in banks)
+    for label in beta.root.glob("*/*/series.json"):  # release 0.4.0 wrote none
+        label.unlink()
+    alpha.back_up("--keep=1", keys="password", code=1)
+    store = SqliteStore(alpha.folder / "books/books.sqlite")
+    assert store.try_read(read_backup_status).has_failed
+    assert "The last attempt failed" in next(check_last_backup(alpha.folder)).message
+    assert own.exists()
+    alpha.back_up("--keep=1")
+    assert (own.exists(), other.exists()) == (False, True)
+    assert not store.try_read(read_backup_status).has_failed
+    assert "inside the other" in beta.back_up(keys="data/keys").stderr
+
+
+def send_traced_payment(alpha: Bank, beta: Bank, collector: Collector) -> None:
+    """Pay with a hub's trace headers, fetch the response, and wait for the last spans."""
+    (node,) = json.loads((alpha.folder / "network.json").read_text())["endpoints"]
+    certificate = alpha.folder / "node/tls.crt"
+    for bank, trace_id in (beta, "02" * 16), (alpha, "01" * 16):
+        headers = {
+            "Content-Type": "application/json",
+            "traceparent": TRACEPARENT.replace(TRACE_ID, trace_id),
+        }
+        address, token = f"{node['url']}/v1/transactions", f"{bank.name}.jwt"
+        assert b"BAD_REQUEST" in bank.call(address, certificate, token, b"{}", **headers)
+    uetr = str(uuid4())
+    headers = {"traceparent": TRACEPARENT, "tracestate": "hub=secret", "baggage": "key=secret"}
+    alpha.call_gateway("/v1/iso20022", build_message(uetr).encode(), **headers)
+
+    def is_answered_in_trace() -> bool:
+        messages = json.loads(alpha.call_gateway("/v1/iso20022/outbox?kind=out"))["messages"]
+        own = [item for item in messages if uetr in item["document"] and "ACSC" in item["document"]]
+        assert all(TRACE_ID in item["traceparent"] for item in own)
+        return bool(own)
+
+    wait_until(is_answered_in_trace)
+    for _, name in TRACE_PARENTS:
+        collector.wait_for(name, 1 + (name == "index payment"), TRACE_ID)
+    collector.wait_for("POST /v1/transactions", trace_id="01" * 16)
+
+
+@contextmanager
+def exchange_payments(alpha: Bank, beta: Bank, collector: Collector) -> Iterator[None]:
+    """Fund alpha and pay beta through the gateways. alpha's services run until the block ends."""
+    run("issue", alpha.public_file, "5000.00", "EUR", "--network", alpha.folder, "--as", "issuer")
+    message = alpha.root / "payment.xml"
+
+    def is_settled() -> bool:
+        arguments = "iso", "send", message, "--config", alpha.folder / "iso/iso.toml"
+        response = CliRunner().invoke(app, list(map(str, arguments)))
+        assert response.exit_code in (0, 3), response.output
+        return "ACSC" in response.output
+
+    sharing = {"TALLYSTICK_TRACE_BANKS": "1,2", "TALLYSTICK_TRACE_VALIDATORS": "alpha"}
+    variables = collector.variables | sharing
+    alpha.edit("\nmay_wait", '\ndeliver_to = "https"\nmay_wait', "iso/iso.toml")
+    with alpha.running(**variables), ExitStack() as beta_services:
+        beta_services.enter_context(beta.running(**variables))
+        message.write_text(build_message(str(uuid4())))
+        wait_until(is_settled)
+        wait_until(lambda: bool(list(beta.folder.glob("iso/messages/received/*.xml"))))
+        if find_spec("opentelemetry"):
+            send_traced_payment(alpha, beta, collector)
+        beta_services.close()  # which leaves this payment pending
+        (alpha.root / "pending.xml").write_text(pending := build_message(str(uuid4())))
+        assert b"PDNG" in alpha.call_gateway("/v1/iso20022", pending.encode())
+        alpha.edit('\ndeliver_to = "https"', "", "iso/iso.toml")
+        yield
+
+
+def test_daily_work_needs_no_root_key(network) -> None:
+    alpha, beta = network.prepare(Stage.CONNECTED, leaves=Stage.PAID)
+    shutil.move(alpha.folder / "wallets", alpha.root / "vault")
+    as_alpha = "--network", alpha.folder, "--as"
+    run("account", "open", "--key", alpha.create_key("customer"), *as_alpha, "account-opener")
+    (alpha.folder / "own.csv").write_text(f"{LIST}NK-2,Company,Quarnwick Minerals,\n")
+    assert alpha.set_up()["plan"] == ["Import the list own. Entries: 2."]
+    with exchange_payments(alpha, beta, network.collector):
+        # Money that was paid to the root account by mistake needs the root key once.
+        run(
+            "issue",
+            alpha.read("bank", "show", "alpha")["root_account"],
+            "7",
+            "EUR",
+            *as_alpha,
+            "issuer",
+        )
+        assert "root account holds 7.00 EUR" in alpha.set_up()["warnings"][0]
+        run("pay", alpha.public_file, "7", "EUR", *as_alpha, "alpha", *unlock_root(alpha))
+
+        token = (alpha.folder / "tokens/ben.jwt").read_text()
+        (alpha.folder / "tokens/ben.jwt").unlink()  # it was handed to its owner
+        assert alpha.request_status(token) == 200
+        alpha.edit('"Ben" = ', '# "Ben" = ')
+        alpha.set_up(code=3)
+        wait_until(lambda: alpha.request_status(token) == 401)
+    alpha.sign_offline(*alpha.unlock("Anna Meier"))
+    account = alpha.set_up()["accounts"]["settlement-account"]
+    with alpha.connect() as wallet:
+        assert len(wallet.balance(account).keys) == 2
+
+
+def test_hub_trace_continues_through_every_service_of_both_banks(network) -> None:
+    require_sdk()
+    network.prepare(Stage.PAID)
+    collector = network.collector
+    all_spans = collector.list_spans()
+    spans = {span.id: span for span in all_spans if span.trace_id == TRACE_ID}
+    names = {HUB_SPAN_ID: "hub"} | {span.id: span.name for span in spans.values()}
+    parents: dict[tuple[str, str], set[str]] = {}
+    for span in spans.values():
+        key = span.service.removeprefix("tallystick-"), span.name
+        parents.setdefault(key, set()).add(names.get(span.parent_id, ""))
+    # A retry's parent may still have been open when the spans were read.
+    assert {key: found - {""} for key, found in parents.items()} == TRACE_PARENTS
+    assert {span.duration_ns for span in all_spans if span.name == "assess payment"} == {0}
+    assert not any(span.trace_id == "02" * 16 for span in all_spans)
+    attributes = {name for span in all_spans for name in span.attributes}
+    assert attributes == {"tallystick.payment.id", "error.type"}
+    assert b"secret" not in b"".join(collector.exports)
+
+
+def test_pending_payment_settles_once_after_the_move_to_postgresql(network, server) -> None:
+    alpha, beta = network.prepare(Stage.PAID, leaves=Stage.CHANGED)
+    plan = alpha.set_up("--dry-run")["plan"]
+    command = "bank", "move-database", alpha.folder, "--to", server.create_database()
+    # `-I` starts a new interpreter, which has imported no table that the command does not.
+    subprocess.run([sys.executable, "-I", "-m", "tallystick", *command], check=True)
+    assert alpha.set_up("--dry-run")["plan"] == plan
+    received = beta.folder / "iso/messages/received"
+    count = len(list(received.glob("*.xml")))
+    with beta.running(), alpha.running():
+        wait_until(lambda: len(list(received.glob("*.xml"))) > count)
+        for name in ("payment.xml", "pending.xml"):
+            message = (alpha.root / name).read_bytes()
+            wait_until(lambda body=message: b"ACSC" in alpha.call_gateway("/v1/iso20022", body))
+    assert len(list(received.glob("*.xml"))) == count + 1
+
+
+@pytest.mark.parametrize("is_pruned", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_bank_with_an_observer_is_restored_without_its_removed_people(
+    network, tmp_path, monkeypatch, is_pruned
+) -> None:
+    _, beta = network.prepare(Stage.CHANGED)
+    backup = json.loads(beta.back_up().stdout)
+    tokens = [(beta.folder / f"tokens/{name}.jwt").read_text() for name in ("ben", "dev", "payees")]
+    for name in ("Ben", "Dev"):
+        beta.edit(f'"{name}" = ', f'# "{name}" = ')
+    beta.add("reviewers", "Fay")
+    beta.set_up(*beta.unlock("Anna Meier"))
+    beta.stop_node()
+    shutil.move(beta.folder, tmp_path)
+
+    shutil.copytree(backup["folder"], beta.folder)
+    run("books", "restore", backup["books"], "--config", beta.folder / "books/books.toml", "--yes")
+    (beta.folder / "own.csv").write_text(LIST)
+    for _ in range(2):
+        output = beta.fail_setup(*beta.unlock("Anna Meier"))
+        assert re.findall(r"(\S+): this person has been", output) == [
+            "approvers.Ben",
+            "reviewers.Dev",
+        ]
+        assert "rotate-issuer" in output
+    messages = []
+    restored_folder.prepare_observer(beta.folder, messages.append, with_node=False)
+    assert "omit --no-node" in messages[0]
+    if is_pruned:
+        monkeypatch.setattr(restored_folder, "needs_snapshot", AsyncMock(return_value=True))
+        restored_folder.prepare_observer(beta.folder, print, with_node=True)
+        assert (beta.folder / "node/data/ledger").exists()
+    with beta.running("--node"):
+        assert list(map(beta.request_status, tokens)) == [401, 401, 200]
+
+    rotation = run("network", "rotate-issuer", "--folder", beta.folder, "--grace-hours=0")
+    assert "copy tokens/jwks.json into `keys`" in rotation.output
+    report = beta.set_up("--reappoint", *beta.unlock("Anna Meier"))
+    assert re.findall(r"This adds (\w+)", str(report["plan"])) == ["Ben", "Dev"]
+    assert "rotate-issuer" not in str(report["warnings"])
+
+
+def test_approver_signs_changes_of_the_settlement_account(network) -> None:
+    alpha, _ = network.prepare(Stage.CHANGED)
+    alpha.edit('per_day = "1,000,000.00"', "per_day = 2,000,000")
+    report = alpha.set_up(code=3)
+    assert report["missing_signatures"] == {"root": 0, "approvers": 1}
+    alpha.sign_offline(*alpha.unlock("Anna Meier"))
+    account = alpha.set_up()["accounts"]["settlement-account"]
+    with alpha.connect() as wallet:
+        assert 2_000_000 in [limit.per_day for limit in wallet.signing_limits(account)]
+
+
+def test_refresh_approves_a_moved_gateway_and_nothing_else(network) -> None:
+    alpha, beta = network.prepare(Stage.CHANGED)
+    password = "--password-file", beta.root / "password"
+    refresh = "network", "refresh", "--network", alpha.folder, "--as=alpha", "--yes", "--json"
+    beta.edit('gateway = "127.0.0.1', 'gateway = "127.0.0.2')
+    beta.edit('"BANKFRPP"', '"BANKFRPP500"')
+    beta.set_up(*password)
+    assert json.loads(run(*refresh).stdout)["changes"] == []
+    beta.edit('"BANKFRPP500"', '"BANKFRPP"')
+    beta.set_up(*password)
+    (change,) = json.loads(run(*refresh).stdout)["changes"]
+    assert change.startswith("beta has its gateway at https://127.0.0.2:")
+    assert alpha.set_up("--dry-run")["plan"] == []
+
+
+def test_setup_lists_unlisted_books_again(network) -> None:
+    alpha, _ = network.prepare(Stage.CHANGED)
+    listed = (alpha.folder / "network.json").read_text()
+    launch = "network", "launch", alpha.root / "exchange", "--folder", alpha.folder
+    run(*launch, "--configure-only", "--no-books")
+    assert alpha.set_up()["plan"] == ["List the books service in network.json."]
+    assert (alpha.folder / "network.json").read_text() == listed
+
+
+def test_offline_root_key_signs_a_new_reviewer_and_a_new_asset(network) -> None:
+    alpha, beta = network.prepare(Stage.CHANGED)
+    root_key = unlock_root(alpha)
+    change = alpha.root / "asset.toml"
+    change.write_text(NEW_ASSET)
+    run("change", change, "--yes", "--network", alpha.folder, "--as", "alpha", *root_key)
+    old_reviewer = alpha.set_up("--dry-run")["accounts"]["reviewer dev"]
+    alpha.edit('"Dev" = ', '# "Dev" = ')
+    alpha.add("reviewers", "Eve")
+    alpha.edit("[approvers]", "[[asset]]\ncode = 'CHF'\nper_payment = 5\nper_day = 9\n[approvers]")
+    alpha.edit("\nmay_wait", "\n# ours\nanswer_s = 9\nmay_wait", "iso/iso.toml")
+    alpha.rename("Alpha Savings")
+
+    report = alpha.set_up(code=3)
+    assert report["missing_signatures"] == {"root": 1, "approvers": 1, "limit_author": 1}
+    assert "two must release above 0.00 CHF for 7 more days" in str(report["plan"])
+    alpha.set_up(*alpha.unlock("Carla Díaz"), code=3)
+    alpha.sign_offline(*root_key)
+    report = alpha.set_up(*alpha.unlock("Anna Meier"))
+    findings = str(list(BankChecks(alpha.folder).check_ledger()))
+    assert "two reviewers must release above 0.00 CHF, because one root key" in findings
+
+    with alpha.connect() as wallet:
+        reviewers = APPOINTMENT.decode(wallet.state_record("appointed/1").value).deciders
+    assert report["accounts"]["reviewer eve"] in [account.hex() for account in reviewers]
+    assert bytes.fromhex(old_reviewer) not in reviewers
+    assert not (alpha.folder / "tokens/dev.jwt").exists()
+    assert alpha.read_active_rules()
+    assert any("No monitoring rule covers CHF" in warning for warning in report["warnings"])
+    draft = (alpha.folder / "fraud/monitoring-rules-with-CHF.toml").read_bytes()
+    assert len(parse_rules(draft, "draft", {}).rules) == 2 * len(alpha.read_active_rules())
+    gateway_text = (alpha.folder / "iso/iso.toml").read_text()
+    assert "# ours\nanswer_s = 9" in gateway_text
+    assert tomllib.loads(gateway_text)["name"] == "Alpha Savings"
+    assert json.loads(alpha.public_file.read_text())["name"] == "Alpha Savings"
+    assert alpha.set_up()["plan"] == []
+    update, rules = beta.set_up("--password-file", beta.root / "password")["plan"]
+    assert "Alpha Savings" in update
+    assert "payments in CHF" in rules
+
+
+def test_conflicting_edit_stops_setup_before_signing(network) -> None:
+    alpha, _ = network.prepare(Stage.CHANGED)
+    alpha.edit('"BANKDEFF"', '"BANKDEFF500"', "iso/iso.toml")
+    alpha.edit('"BANKDEFF"', '"BANKDEMM"')
+    assert "iso/iso.toml, bic: you have edited" in alpha.set_up(code=1)["error"]["sentence"]
+    assert not alpha.approval_file.exists()
+    alpha.edit('"BANKDEFF500"', '"BANKDEFF"', "iso/iso.toml")
+    alpha.edit('"BANKDEMM"', '"BANKDEFF"')
+
+
+def test_newer_bank_file_stays_in_force_until_the_bank_is_removed(network) -> None:
+    alpha, beta = network.prepare(Stage.CHANGED)
+    older_file = (beta.folder / "banks/alpha.bank.json").read_bytes()
+    alpha.rename("Alpha Trust")
+    alpha.set_up(*unlock_root(alpha))
+    newer_file = alpha.public_file.read_bytes()
+    (update,) = beta.set_up()["plan"]
+    assert "Alpha Trust" in update
+    alpha.public_file.write_bytes(older_file)
+    assert beta.set_up()["plan"] == []
+    beta.edit('banks = ["alpha"]', 'banks = ["beta"]')
+    assert beta.set_up()["plan"] == ["Stop paying Alpha Trust (BANKDEFF)."]
+    alpha.public_file.write_bytes(newer_file)
+    beta.edit('banks = ["beta"]', 'banks = ["alpha"]')
+    beta.set_up()
+
+
+def test_file_cannot_claim_a_branch_of_another_banks_bic(network, monkeypatch) -> None:
+    alpha, beta = network.prepare(Stage.CHANGED)
+    alpha_file = alpha.public_file.read_bytes()
+    beta.edit('banks = ["alpha"]', 'banks = ["beta"]')  # so that beta forgets alpha's file
+    beta.set_up()
+    beta.edit('"BANKFRPP"', '"BANKDEFF500"')
+    assert "bic: alpha has published the BIC BANKDEFF" in beta.fail_setup()
+    alpha.public_file.write_bytes(b"")
+    assert "it is empty" in str(beta.set_up("--password-file", beta.root / "password")["warnings"])
+    with monkeypatch.context() as patch:  # a dry run must not publish rules
+        patch.setattr("tallystick.cli.bank.monitoring_setup.synchronize_directories", None)
+        report = alpha.set_up("--dry-run")
+    assert not any("BANKDEFF500" in line for line in report["plan"])
+    assert any("which is also yours" in warning for warning in report["warnings"])
+    assert any("also has the BIC" in warning for warning in report["warnings"])
+    alpha.public_file.write_bytes(alpha_file)
+    beta.edit('"BANKDEFF500"', '"BANKFRPP"')
+    beta.edit('banks = ["beta"]', 'banks = ["alpha"]')
+    beta.set_up("--password-file", beta.root / "password")
+    alpha.set_up()
+
+
+def turn_on_four_eyes(bank: Bank) -> None:
+    if "# four_eyes" in (bank.folder / "bank.toml").read_text():
+        bank.edit("# four_eyes", "four_eyes")
+    bank.set_up(*bank.unlock("Anna Meier"))
+
+
+def test_existing_bank_adds_four_eyes_and_a_payer(network) -> None:
+    _, beta = network.prepare(Stage.CHANGED, leaves=Stage.MOVED)
+    account = beta.set_up("--dry-run")["accounts"]["settlement-account"]
+    assert not load_fraud_config(beta.folder / "fraud/fraud.toml").screening_log
+    beta.edit("# four_eyes", 'payers = "Tara"\nfour_eyes')
+    beta.add("treasurers", "Tara")
+    plan = str(beta.set_up("--dry-run")["plan"])
+    for text in ("alone: the gateway, Tara.", "the limit author", "two reviewers' signatures"):
+        assert text in plan
+    with beta.connect() as wallet:
+        assert wallet.limit_signers(account) == ()
+        turn_on_four_eyes(beta)
+        assert len(wallet.limit_signers(account)) == 2
+    assert beta.set_up()["plan"] == []
+
+
+def test_bank_rotates_its_issuer_and_moves_behind_nat_with_offline_root_keys(
+    network, monkeypatch
+) -> None:
+    alpha, beta = network.prepare(Stage.MOVED)
+    beta.stop_node()  # or it would dial the new address
+    rotation = run("network", "rotate-issuer", "--folder", alpha.folder, "--json")
+    assert {"gateway", "fraud", "hub", "anna-meier"} < set(json.loads(rotation.stdout)["tokens"])
+    assert alpha.set_up()["plan"] == []
+
+    move = "network", "move", "--folder", alpha.folder, "--host", "192.0.2.10", "--yes"
+    assert "1 of the root keys to sign" in run(*move, "--timeout=0", code=3).output
+    assert "192.0.2.10" not in alpha.public_file.read_text()
+    sign = lambda _: alpha.sign_offline(*unlock_root(alpha))  # noqa: E731
+    monkeypatch.setattr("tallystick.cli.site.move.time", Mock(monotonic=lambda: 0, sleep=sign))
+    run(*move)
+    assert "https://192.0.2.10:" in json.loads(alpha.public_file.read_text())["gateway"]["url"]
+    assert load_gateway_config(alpha.folder / "iso/iso.toml").listen.startswith("0.0.0.0:")
+    (node,) = json.loads((alpha.folder / "network.json").read_text())["endpoints"]
+    assert node["public_url"] == node["url"].replace("127.0.0.1", "192.0.2.10") != node["url"]
+
+
+def test_keys_move_to_an_hsm_with_one_line(network, hsm) -> None:
+    _, beta = network.prepare(Stage.MOVED)
+    turn_on_four_eyes(beta)
+    before = beta.set_up("--dry-run")["accounts"]
+    uri = hsm.uri("bank", "KEY").replace(";object=KEY", "")
+    beta.edit("# hsm = ", f'hsm = "{uri}"  # ')
+    beta.set_up("--no-root-keys", *beta.unlock("Ben"), code=3)
+    with beta.connect() as wallet:  # the old key works until the whole move is signed
+        old_key = LocalSigner.from_keystore(
+            beta.folder / "iso/gateway.json", (beta.folder / "iso/gateway.password").read_text()
+        )
+        assert old_key.key in wallet.balance(before["settlement-account"]).keys
+    report = beta.set_up("--password-file", beta.root / "password")
+    assert hsm.pin_file("bank").read_text().strip() not in json.dumps(report)
+    assert report["accounts"]["settlement-account"] == before["settlement-account"]
+    assert report["accounts"]["attester"] != before["attester"]
+    gateway = load_gateway_config(beta.folder / "iso/iso.toml")
+    assert gateway.password is None
+    with beta.connect() as wallet:
+        assert open_signer(gateway.keystore).key in wallet.balance(gateway.account).keys
+        assert wallet.signing_limits(gateway.account)
+        assert open_signer(gateway.keystore).key in wallet.limit_signers(gateway.account)
+    opener = "--network", beta.folder, "--as", "account-opener"
+    run("account", "open", "--key", beta.create_key("customer"), *opener)
+    assert beta.set_up()["plan"] == []

@@ -1,0 +1,78 @@
+"""A payer's gateway that sends its messages to a running gateway of the payee's bank."""
+
+import asyncio
+import shutil
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from email import message_from_bytes
+from pathlib import Path
+
+import aiohttp
+import pytest
+
+from localnet.gateway import LocalGateway
+from localnet.network import LocalNetwork
+from tallystick.network.transport.https_client import pinned_tls_context
+from tallystick.services.books.compliance.screening.lists import ListVersion, activate_list
+from tallystick.testing import running_network
+from tests.e2e.gateway.stepped_gateway import run_gateway
+
+
+@pytest.fixture(scope="module")
+def payer(tmp_path_factory):
+    """Yield bank-a's gateway, which is not running. That of bank-b receives in another thread."""
+
+    async def receive():
+        async with run_gateway(payee.folder) as hub:
+            started.set_result(await hub.gateway.server.start("127.0.0.1", payee.port))
+            await asyncio.wrap_future(stopped)
+            await hub.gateway.server.stop()
+
+    folder = tmp_path_factory.mktemp("gateway-budget") / "network"
+    with running_network(folder, members=1, latest_level=True) as net, ThreadPoolExecutor() as pool:
+        net.fund(net.account("bank-a"), "100000.00", "EUR")
+        payer, payee = (LocalGateway(LocalNetwork(folder), name) for name in ("bank-a", "bank-b"))
+        payer.create_config()
+        payee.create_config()
+        payer.trust_gateway(payee)
+        started, stopped = Future(), Future()
+        pool.submit(asyncio.run, receive())
+        try:
+            started.result(120)
+            yield payer
+        finally:
+            stopped.set_result(None)
+
+
+@asynccontextmanager
+async def serve_payer(payer: LocalGateway, folder: Path, works: bool = True, **settings):
+    """Run the server and the worker of a bank that screens. Yield it and a function that posts."""
+    shutil.copytree(payer.folder, folder, dirs_exist_ok=True)
+    connector = aiohttp.TCPConnector(ssl=pinned_tls_context(payer.certificate), limit=0)
+    headers = {"Authorization": f"Bearer {payer.network.token(payer.bank)}"}
+    async with (
+        run_gateway(folder, answer_s=120, **settings) as hub,
+        aiohttp.ClientSession(connector=connector, headers=headers) as session,
+    ):
+        version = ListVersion(payer.network.bank_ids[payer.bank], "list", 1, b"", 0, 0, "", 0, 0)
+        await hub.database.write(activate_list, version, b"")
+        port = await hub.gateway.server.start("127.0.0.1", 0)
+
+        async def post(*texts, accept="*/*"):
+            body = f"<All>{''.join(texts)}</All>"
+            async with session.post(
+                f"https://127.0.0.1:{port}/v1/iso20022", data=body, headers={"Accept": accept}
+            ) as response:
+                if response.content_type == accept:
+                    head = f"Content-Type: {response.headers['Content-Type']}\r\n\r\n"
+                    parts = message_from_bytes(head.encode() + await response.read()).get_payload()
+                    return [part.get_payload(decode=True) for part in parts]
+                return f"{response.status} {response.headers.get('Retry-After')} {await response.text()}"
+
+        task = asyncio.create_task(hub.gateway.worker.run() if works else asyncio.sleep(0))
+        try:
+            yield hub, post
+        finally:
+            task.cancel()
+            await asyncio.wait([task])
+            await hub.gateway.server.stop()

@@ -1,0 +1,489 @@
+"""Value dates under a calendar, later attempts after a missed date, and payments without a UETR."""
+
+import asyncio
+import re
+import uuid
+from datetime import UTC, datetime, timedelta
+
+import aiohttp
+import pytest
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.iso20022.messages import read
+from tallystick.network.iso20022.status_writer import parse_status
+from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
+from tallystick.services.iso.messages.message_ids import derive_message_key
+from tallystick.services.iso.payment.payment_lookup import (
+    find_outcome_for_used_id,
+    find_settled_payments,
+)
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.payment.transaction_claims import TransactionClaims
+from tallystick.services.iso.reports.message_source import GatewayMessages
+from tallystick.services.iso.store import message_store
+from tallystick.services.iso.store.message_index import MessageIndexer
+from tallystick.services.iso.store.store_ownership import owner
+from tallystick.wallet.errors import RefundTooLarge
+from tests.e2e.gateway.gateway_calendar import (
+    BANK,
+    CUSTOMER,
+    HOUR_MS,
+    RECALL,
+    RETURN,
+    STATUS,
+    TODAY,
+    about,
+    business_day,
+    net,
+    new_gateway_dir,
+    payment_on,
+    postpone_routing,
+    sepa_about,
+    sepa_payment,
+    txid,
+    uetr,
+)
+from tests.e2e.gateway.stepped_gateway import (
+    execute_sql,
+    fetch_payee_balance,
+    run_gateway,
+    write_token_file,
+)
+from tests.unit.network.iso20022.samples import UETR, to_sepa
+
+__all__ = ["net", "new_gateway_dir", "txid", "uetr"]
+
+
+async def wait_until_indexed(hub, id_: bytes) -> None:
+    books = hub.gateway.pending.books
+    async with asyncio.timeout(60):
+        while not await books.run_query(find_settled_payments, [id_]):
+            await asyncio.sleep(0.1)
+
+
+@pytest.mark.parametrize("name", [CUSTOMER, BANK])
+async def test_retry_with_later_value_date_settles_once_after_any_restore(
+    net, new_gateway_dir, uetr, name
+):
+    first, second, before = (
+        payment_on(uetr, -1, name),
+        payment_on(uetr, 0, name),
+        await fetch_payee_balance(net),
+    )
+    gateway_dir = new_gateway_dir()
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(first) == ["RJCT TM01"]
+    between_attempts = new_gateway_dir(gateway_dir)
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(second) == ["ACSC"]
+        await hub.take(second.replace("M-1", "M-2"))
+        assert await hub.process_messages() == []  # it is a duplicate, not a new message
+        assert await hub.answers(payment_on(uetr, 1, name)) == ["RJCT AM05"]
+    for restored in (between_attempts, new_gateway_dir()):
+        async with run_gateway(restored, allow_past_dates=True) as hub:
+            assert await hub.answers(about(uetr, STATUS, name)) == ["ACSC"]
+            assert "<ClrSysRef>" in hub.responses[0]
+            assert await hub.answers(second) == ["ACSC"]
+    async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
+        assert await hub.answers(first) == ["RJCT TM01"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_rejected_message_is_not_retried_after_restore(net, new_gateway_dir, uetr):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+    async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, -1).replace(">1.00<", ">2.00<")) == ["RJCT AM05"]
+        assert "may have settled" not in hub.responses[0]
+    assert await fetch_payee_balance(net) == before
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, 0).replace(">1.00<", ">2.00<")) == ["ACSC"]
+    assert await fetch_payee_balance(net) == before + 2_00
+
+
+async def test_file_is_rejected_if_retry_is_dated_too_far_ahead(net, new_gateway_dir, uetr):
+    async def file_rejection(hub, text: str) -> str | None:
+        rejection = (await hub.gateway.inbox._intake.ingest_file([text.encode()])).rejection
+        return rejection and rejection.reason
+
+    gateway_dir = new_gateway_dir()
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+    for folder in (new_gateway_dir(), gateway_dir):
+        async with run_gateway(folder) as hub:
+            assert await file_rejection(hub, payment_on(uetr, 365)) == "DT04"
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(payment_on(uetr, 0)) == ["ACSC"]
+        assert await hub.answers(payment_on(uetr, 365)) == ["RJCT AM05"]
+
+
+async def test_attempts_that_are_resent_in_reverse_order_keep_their_statuses(
+    net, new_gateway_dir, uetr
+):
+    first, second, before = (
+        payment_on(uetr, -1),
+        payment_on(uetr, 0),
+        await fetch_payee_balance(net),
+    )
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(first, second) == ["ACSC", "RJCT TM01"]
+    async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
+        assert await hub.answers(second, first) == ["ACSC", "RJCT TM01"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_two_restored_gateways_pay_a_later_attempt_once(net, new_gateway_dir, uetr):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub, run_gateway(new_gateway_dir()) as other:
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+        answers = await asyncio.gather(
+            hub.answers(payment_on(uetr, 0)), other.answers(payment_on(uetr, 0))
+        )
+        assert answers == [["ACSC"], ["ACSC"]]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_new_value_date_is_a_retry_only_after_missed_date(net, new_gateway_dir, uetr):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, -2).replace("BANKFRPP", "NOBKFRPP")) == [
+            "RJCT RC04"
+        ]
+        assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
+    paid = str(uuid.uuid4())
+    async with run_gateway(new_gateway_dir(), allow_past_dates=True) as hub:
+        assert await hub.answers(payment_on(paid, -1)) == ["ACSC"]
+        assert await hub.answers(payment_on(paid, 0)) == ["RJCT AM05"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(paid, 0)) == ["RJCT AM05"]
+        assert await hub.answers(payment_on(paid, -1)) == ["ACSC"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_missed_value_date_is_reported_only_after_it_is_recorded(
+    net, new_gateway_dir, uetr, monkeypatch
+):
+    async def record_nothing(self, dates):
+        return {}
+
+    async with run_gateway(new_gateway_dir()) as hub:
+        with monkeypatch.context() as patch:
+            patch.setattr(RefusalRecorder, "record_missed_dates", record_nothing)
+            assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["PDNG", "PDNG"]
+        assert await hub.process_messages() == ["ACSC", "RJCT TM01"]
+
+
+async def test_status_request_does_not_report_tm01_for_a_later_attempt(net, new_gateway_dir, uetr):
+    reference = f"<OrgnlTxRef><IntrBkSttlmDt>{TODAY}</IntrBkSttlmDt></OrgnlTxRef></TxInf>"
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
+        assert await hub.answers(about(uetr, STATUS).replace("</TxInf>", reference)) == ["PDNG"]
+        assert await hub.answers(payment_on(uetr, 0), about(uetr, STATUS)) == ["ACSC", "PDNG"]
+        assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
+        assert "<ClrSysRef>" in hub.responses[0]
+        assert "<FctvIntrBkSttlmDt>" in hub.responses[0]
+
+
+async def test_http_lookup_reports_the_latest_attempt(net, new_gateway_dir, uetr):
+    async def look_up(hub) -> str:
+        port = await hub.gateway.server.start("127.0.0.1", 0)
+        url = f"https://127.0.0.1:{port}/v1/iso20022/{uetr}"
+        headers = {"Authorization": f"Bearer {net.token('bank-a')}"}
+        try:
+            async with aiohttp.request("GET", url, headers=headers, ssl=False) as response:
+                return " ".join(re.findall("<TxSts>(.*?)<", await response.text()))
+        finally:
+            await hub.gateway.server.stop()
+
+    gateway_dir = new_gateway_dir()
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+        assert await look_up(hub) == "RJCT"
+    between_attempts = new_gateway_dir(gateway_dir)
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(payment_on(uetr, 0)) == ["ACSC"]
+        assert await look_up(hub) == "ACSC"
+    async with run_gateway(between_attempts) as hub:
+        assert await look_up(hub) == "ACSC"
+
+
+async def test_recall_prevents_further_payment_attempts(net, new_gateway_dir, uetr):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, -1)) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, 0), about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, 0)) == ["RJCT DS02"]
+    assert await fetch_payee_balance(net) == before
+
+
+async def test_recall_of_a_settled_later_attempt_is_not_confirmed(net, new_gateway_dir, uetr):
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, -1), payment_on(uetr, 0)) == ["ACSC", "RJCT TM01"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
+
+
+async def test_retry_for_next_business_date_is_pending_after_cutoff_rejection(
+    net, new_gateway_dir, uetr
+):
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, 0, currency="USD")) == ["RJCT TM01"]
+        assert "cut-off" in hub.responses[0]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, 1, currency="USD")) == ["PDNG"]
+        assert "earliest settlement time" in hub.responses[0]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(about(uetr, RECALL)) == ["CNCL"]
+        assert await hub.answers(payment_on(uetr, 1, currency="USD")) == ["RJCT DS02"]
+
+
+async def test_number_of_payment_attempts_is_limited(net, new_gateway_dir, uetr):
+    async with run_gateway(new_gateway_dir()) as hub:
+        for offset in range(-ATTEMPTS_MAX, 0):
+            assert await hub.answers(payment_on(uetr, offset)) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, 0)) == ["RJCT AM05"]
+
+
+async def test_retried_return_reduces_refundable_amount(net, new_gateway_dir, uetr):
+    paid_id, books = derive_payment_id(CUSTOMER, uetr, 2), net.folder / "books" / "books.toml"
+    async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
+        assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
+        async with run_gateway(new_gateway_dir(), books=books) as hub:
+            await wait_until_indexed(hub, paid_id)
+            (payment,) = await bank.history(limit=1)
+            assert await hub.answers(payment_on(uetr, -1, RETURN)) == ["RJCT TM01"]
+            assert await hub.answers(payment_on(uetr, 0, RETURN)) == ["ACSC"]
+            return_id = derive_payment_id(RETURN, uetr, 2)
+            await wait_until_indexed(hub, return_id)
+            use = await hub.gateway.pending.books.run_query(
+                find_outcome_for_used_id, bank.account, return_id
+            )
+            outcome = await bank.resolve(bank.account, return_id)
+            assert use.time_ms == outcome.receipt.block.header.time_ms
+        with pytest.raises(RefundTooLarge):
+            await bank.refund(payment, "1.00")
+        assert (
+            int((await bank.books.fetch_returned_amount(bank.account, payment.place)).settled_minor)
+            == 1_00
+        )
+
+
+async def test_pending_payment_gets_one_warning_at_its_requested_deadline(
+    net, new_gateway_dir, uetr
+):
+    till = f"{datetime.now(UTC) + timedelta(minutes=5):%H:%M:%S}Z"
+    times = f"</IntrBkSttlmDt><SttlmTmReq><TillTm>{till}</TillTm></SttlmTmReq>"
+    unfunded = payment_on(uetr, 0).replace(">1.00<", ">900.00<").replace("</IntrBkSttlmDt>", times)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(unfunded) == ["PDNG"]
+        assert await hub.process_messages() == ["PDNG"]
+        assert f"TillTm {till}" in hub.responses[0]
+        assert await hub.process_messages() == []
+        assert await hub.answers(about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
+
+
+async def test_settlement_account_can_queue_at_level_7_without_reading_its_role(
+    net, new_gateway_dir
+):
+    account = await asyncio.to_thread(net.open_account, "bank-a", net.signer("bank-a"), 3)
+    gateway_dir, other = new_gateway_dir(), new_gateway_dir()
+    token = await asyncio.to_thread(write_token_file, net, other, "--scope=submit")
+    async with (
+        net.wallet("bank-a") as bank,
+        run_gateway(gateway_dir, account=account.hex()) as stale,
+        run_gateway(other, account=account.hex(), token=token) as narrow,
+    ):
+        assert await stale.answers(payment_on(str(uuid.uuid4()), 0)) == ["RJCT AM04"]
+        assert await bank.assign_bank_role("settlement-account", account)
+        for hub in (stale, narrow):
+            assert await hub.answers(payment_on(str(uuid.uuid4()), 0)) == ["PDNG"]
+
+
+async def test_payment_outside_business_day_misses_value_date(net, new_gateway_dir, uetr):
+    async with net.wallet("bank-a") as bank:
+        outcome = await bank.pay(
+            net.account("bank-b"), "1.00", "USD", id=derive_payment_id(BANK, uetr)
+        )
+        assert outcome.reason.code == "NOT_PERMITTED"
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, 0, BANK, "USD")) == ["RJCT TM01"]
+
+
+async def test_payment_for_a_new_holiday_is_revoked_and_can_be_sent_again(
+    net, new_gateway_dir, uetr
+):
+    """This test runs last, because it changes the calendar."""
+    async with run_gateway(new_gateway_dir()) as hub, net.wallet("central-bank") as issuer:
+        assert await hub.answers(payment_on(uetr, 1)) == ["PDNG"]
+        assert await hub.process_messages() == []
+        plan = await issuer.plan_calendar("EUR", [business_day(2, 28, 29, 30)])
+        assert await issuer.set_calendar(plan)
+        assert await hub.process_messages() == ["RJCT TM01"]
+        assert "no longer a business day" in parse_status(hub.responses[0].encode()).text
+        assert not await hub.database.read(message_store.read_due_messages, unix_ms() + HOUR_MS, 1)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(about(uetr, STATUS)) == ["RJCT TM01"]
+        assert await hub.answers(payment_on(uetr, 2)) == ["PDNG"]
+
+
+@pytest.mark.parametrize("adds_uetr", [True, False])
+async def test_resend_that_adds_or_drops_uetr_is_paid_once(
+    net, new_gateway_dir, txid, uetr, adds_uetr
+):
+    first, second = (None, uetr) if adds_uetr else (uetr, None)
+    before, gateway_dir = await fetch_payee_balance(net), new_gateway_dir()
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(sepa_payment(txid, first)) == ["ACSC"]
+        assert f"<OrgnlTxId>{txid}<" in hub.responses[0]
+        assert ("<OrgnlUETR>" in hub.responses[0]) is not adds_uetr
+    for folder in (gateway_dir, new_gateway_dir()):
+        async with run_gateway(folder) as hub:
+            assert await hub.answers(sepa_about(STATUS, txid, uetr)) == ["ACSC"]
+            # Neither form of the recall may cancel the resend in place of the settled payment.
+            recalls = sepa_about(RECALL, txid), about(uetr, RECALL)
+            statuses = await hub.answers(sepa_payment(txid, second), *recalls)
+            assert statuses == ["ACSC", "RJCR NARR", "RJCR NARR"]
+            assert await hub.answers(about(uetr, STATUS)) == ["ACSC"]
+            status = await hub.answers(sepa_about(STATUS, txid))
+            assert status == ["ACSC" if adds_uetr else "PDNG"]
+            assert adds_uetr or uetr in "".join(re.findall("<AddtlInf>(.*?)<", hub.responses[0]))
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_reused_transaction_id_is_rejected_after_any_restore(
+    net, new_gateway_dir, txid, uetr
+):
+    before, gateway_dir = await fetch_payee_balance(net), new_gateway_dir()
+    other_creditor = sepa_payment(txid).replace("Boulangerie", "Boucherie")
+    with_uetr = sepa_payment(txid, uetr).replace("Boulangerie", "Boucherie")
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(sepa_payment(txid)) == ["ACSC"]
+        vault = hub.gateway.worker._parts.vault
+        bank = (await hub.database.read(owner)).bank
+        assert len(await hub.database.read(GatewayMessages().search, vault, bank, txid)) == 1
+    for folder in (gateway_dir, new_gateway_dir()):
+        async with run_gateway(folder) as hub:
+            assert await hub.answers(other_creditor, with_uetr) == ["RJCT AM05"] * 2
+            assert await hub.answers(sepa_about(STATUS, txid)) == ["ACSC"]
+            assert await hub.answers(about(uetr, RECALL)) == ["RJCR NARR"]
+    for offset, status in ((1, "RJCT AM05"), (0, "ACSC")):
+        async with run_gateway(new_gateway_dir()) as hub:
+            assert await hub.answers(sepa_payment(txid, offset=offset)) == [status]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_payments_with_their_own_uetrs_may_share_a_transaction_id(net, new_gateway_dir, txid):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        rejected = sepa_payment(txid, str(uuid.uuid4()), -1)
+        assert await hub.answers(rejected) == ["RJCT TM01"]
+        assert await hub.answers(sepa_payment(txid, str(uuid.uuid4()))) == ["ACSC"]
+        assert await hub.answers(sepa_payment(txid, None, -1)) == ["RJCT AM05"]
+        assert await hub.answers(sepa_about(RECALL, txid)) == ["RJCR NARR"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_both_forms_at_two_gateways_at_once_are_paid_once(
+    net, new_gateway_dir, txid, uetr, monkeypatch
+):
+    submit_markers, barrier = RefusalRecorder._submit_markers, asyncio.Barrier(2)
+
+    async def submit_together(self, notes, *args):
+        if notes:  # both gateways have found the TxId unclaimed
+            await barrier.wait()
+        return await submit_markers(self, notes, *args)
+
+    async def pay(hub, text):
+        statuses = await hub.answers(text)
+        while "ACSC" not in statuses:
+            statuses += await hub.process_messages()
+        return statuses
+
+    monkeypatch.setattr(RefusalRecorder, "_submit_markers", submit_together)
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as one, run_gateway(new_gateway_dir()) as other:
+        async with asyncio.timeout(120):
+            results = await asyncio.gather(
+                pay(one, sepa_payment(txid)), pay(other, sepa_payment(txid, uetr))
+            )
+    assert all(statuses in (["ACSC"], ["PDNG", "ACSC"]) for statuses in results)
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_payment_of_earlier_release_is_not_paid_again_without_uetr(
+    net, new_gateway_dir, txid, uetr, monkeypatch
+):
+    async def claim_nothing(self, *_):
+        return {}
+
+    before, gateway_dir = await fetch_payee_balance(net), new_gateway_dir()
+    with monkeypatch.context() as patch:
+        patch.setattr(TransactionClaims, "claim", claim_nothing)
+        async with run_gateway(gateway_dir) as hub:
+            assert await hub.answers(sepa_payment(txid, uetr)) == ["ACSC"]
+    execute_sql(gateway_dir, "UPDATE iso_messages SET transaction_token = NULL")
+    async with run_gateway(gateway_dir) as hub:
+        assert await hub.answers(sepa_payment(txid)) == ["PDNG"]
+        await MessageIndexer(hub.database, hub.gateway.worker._parts.vault).index_missing()
+        assert await hub.process_messages() == ["ACSC"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_recalled_payment_is_not_paid_when_resent_with_uetr(net, new_gateway_dir, txid, uetr):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        statuses = await hub.answers(sepa_payment(txid), sepa_about(RECALL, txid))
+        assert statuses == ["CNCL", "RJCT DS02"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["RJCT AM05"]
+    assert await fetch_payee_balance(net) == before
+
+
+async def test_resend_waits_for_an_original_that_was_lost_after_its_claim(
+    net, new_gateway_dir, txid, uetr, monkeypatch
+):
+    before = await fetch_payee_balance(net)
+    with monkeypatch.context() as patch:
+        patch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
+        async with run_gateway(new_gateway_dir()) as hub:
+            assert await hub.answers(sepa_payment(txid)) == ["PDNG"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid, uetr)) == ["PDNG"]
+        assert await hub.answers(sepa_payment(txid)) == ["ACSC"]
+        assert await hub.process_messages() == ["ACSC"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_later_attempt_without_uetr_settles_once(net, new_gateway_dir, txid, uetr):
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid, offset=-1)) == ["RJCT TM01"]
+        assert await hub.answers(sepa_payment(txid)) == ["ACSC"]
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(sepa_payment(txid), sepa_payment(txid, uetr)) == [
+            "ACSC",
+            "RJCT AM05",
+        ]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_return_without_uetr_is_paid_once_and_uses_up_the_refund(net, new_gateway_dir, txid):
+    (original,) = read([sepa_payment(txid).encode()])
+    paid_id, books = derive_message_key(original), net.folder / "books" / "books.toml"
+    async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
+        assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
+        before = await fetch_payee_balance(net)
+        async with run_gateway(new_gateway_dir(), books=books) as hub:
+            await wait_until_indexed(hub, paid_id)
+            (payment,) = await bank.history(limit=1)
+            returned = to_sepa(payment_on(UETR, 0, RETURN), txid)
+            assert await hub.answers(returned) == ["ACSC"]
+            await hub.answers(returned.replace("M-1", "M-2", 1))
+        with pytest.raises(RefundTooLarge):
+            await bank.refund(payment, "1.00")
+    assert await fetch_payee_balance(net) == before + 1_00

@@ -1,0 +1,143 @@
+"""After a restore, only the message that was paid gets ACSC."""
+
+import asyncio
+import uuid
+from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
+
+import pytest
+
+from tallystick.services.iso.delivery import handovers
+from tallystick.services.iso.delivery.sender import DeliveryFailure
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, unknown_result
+from tallystick.services.iso.payment.payment_signer import PaymentSigner, SigningTerms
+from tallystick.wallet.client import Wallet
+from tests.e2e.gateway.gateway_pair import payer, serve_payer
+from tests.e2e.gateway.stepped_gateway import build_message
+
+__all__ = ["payer"]
+
+
+@pytest.fixture
+def restore(payer, tmp_path, monkeypatch):
+    """Return a function that starts a gateway with an empty store. It pays with transfers."""
+
+    async def compute_terms(self, message, asset, now_ms):
+        return SigningTerms(now_ms, self.valid_for_ms, may_hold=False)
+
+    @asynccontextmanager
+    async def start(**settings):
+        folder = tmp_path / uuid.uuid4().hex
+        async with serve_payer(payer, folder, works=False, **settings) as (hub, _):
+            if sender := hub.gateway.worker._parts.processor._sender:
+                sender._payments._wait_s = 120
+            yield hub
+
+    monkeypatch.setattr(PaymentSigner, "compute_terms", compute_terms)
+    return start
+
+
+def build_messages() -> tuple[str, str, str]:
+    """Return a payment, a different one with its UETR, and a status request."""
+    paid = build_message(uetr := str(uuid.uuid4()))
+    other = paid.replace("Boulangerie", "Boucherie").replace("M-1", "M-9")
+    return paid, other, build_message(uetr, "pacs.028.001.03")
+
+
+async def test_marker_identifies_the_message_of_a_transfer(restore):
+    paid, other, request = build_messages()
+    async with restore(hand_over=False) as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    async with restore(hand_over=False) as hub:
+        assert await hub.answers(other) == ["RJCT AM05"]
+        assert await hub.answers(request) == ["ACSC"]
+        assert await hub.answers(paid) == ["ACSC"]
+
+
+async def test_marker_of_a_lost_transaction_identifies_no_other_payment(restore, monkeypatch):
+    async def lose_payment(wallet, signed, **options):
+        return await submit(wallet, signed[:-1] if "ended" in options else signed, **options)
+
+    (paid, other, _), submit = build_messages(), Wallet.submit_many
+    async with restore(hand_over=False) as first:
+        with monkeypatch.context() as patch:
+            patch.setattr(Wallet, "submit_many", lose_payment)
+            assert await first.answers(other) == ["PDNG"]
+        for _ in range(2):
+            async with restore(hand_over=False) as hub:
+                assert await hub.answers(paid) == ["ACSC"]
+        assert await first.process_messages() == ["RJCT AM05"]
+
+
+async def test_message_is_pending_while_the_marker_is_unreadable(restore, monkeypatch):
+    async def hide_marker(self, account, id_):
+        use = await look_up(self, account, id_)
+        is_hidden = use and use.note and not use.note.startswith(b"TxId")
+        return unknown_result("timed out") if is_hidden else use
+
+    (paid, other, _), look_up = build_messages(), DuplicateCheck._look_up_id
+    async with restore(hand_over=False) as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    async with restore(hand_over=False) as hub:
+        with monkeypatch.context() as patch:
+            patch.setattr(DuplicateCheck, "_look_up_id", hide_marker)
+            assert await hub.answers(other) == ["PDNG"]
+        assert await hub.process_messages() == ["RJCT AM05"]
+
+
+async def test_confirmed_resend_replaces_the_message_that_came_first(restore, monkeypatch):
+    paid, other, request = build_messages()
+    async with restore() as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    async with restore() as hub:
+        parts, resend = hub.gateway.worker._parts, paid.replace("M-1", "M-2")
+        assert await hub.answers(other) == ["PDNG"]
+        with monkeypatch.context() as patch:
+            fail = AsyncMock(return_value=[DeliveryFailure("", "it is down")])
+            patch.setattr(parts.processor._sender, "hand_over", fail)
+            assert await hub.answers(resend) + await hub.process_messages() == ["PDNG"]
+        assert await hub.process_messages() + await hub.process_messages() == ["ACSC", "RJCT AM05"]
+        assert await hub.answers(request) == ["ACSC"]
+        for text, status in (resend, b">ACSC<"), (other, b">AM05<"):
+            result = await hub.gateway.inbox._intake.ingest_request(text.encode())
+            assert status in (await parts.answers.read_contents(result.repeated))[-1]
+
+
+async def test_late_acknowledgement_confirms_no_other_message(restore):
+    async def record_results(bank, payments):
+        results.extend(await hand_over(bank, payments))
+        return [DeliveryFailure("", "its gateway has not responded yet")]
+
+    (paid, other, _), results = build_messages(), []
+    async with restore() as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    async with restore() as hub:
+        sender = hub.gateway.worker._parts.processor._sender
+        hand_over, sender.hand_over = sender.hand_over, record_results
+        assert await hub.answers(other) + await hub.answers(paid) == ["PDNG", "PDNG"]
+        sender.hand_over = AsyncMock(return_value=results[-1:])
+        assert await hub.process_messages() == []
+        assert await hub.process_messages() == ["ACSC", "RJCT AM05"]
+        assert all(("M-9" in text) == ("AM05" in text) for text in hub.responses)
+
+
+async def test_bank_that_always_responds_late_confirms_the_resend(restore, monkeypatch):
+    async def respond_after_the_pass(bank, payments):
+        async with worker_pass:
+            return await send(bank, payments)
+
+    (paid, other, _), worker_pass, statuses = build_messages(), asyncio.Lock(), []
+    async with restore() as hub:
+        assert await hub.answers(paid) == ["ACSC"]
+    monkeypatch.setattr(handovers, "WAIT_PER_MESSAGE_S", 0)
+    async with restore() as hub:
+        sender = hub.gateway.worker._parts.processor._sender
+        send, sender._payments._wait_s = sender._sender.send_payments, 0
+        monkeypatch.setattr(sender._sender, "send_payments", respond_after_the_pass)
+        for text in other, paid:
+            await hub.take(text)
+        for _ in range(8):
+            async with worker_pass:
+                statuses += await hub.process_messages()
+            await asyncio.gather(*sender._payments.running)
+    assert [status for status in statuses if status != "PDNG"] == ["ACSC", "RJCT AM05"]

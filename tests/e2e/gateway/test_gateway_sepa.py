@@ -1,0 +1,330 @@
+"""Declared payment ids, batches, address lines and scheduled orders, across restores."""
+
+import asyncio
+import itertools
+import re
+import uuid
+from dataclasses import replace
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+from msgspec import structs
+
+from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.business_calendar import NO_CALENDAR
+from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.network.wire.digest import Tag
+from tallystick.services.iso.delivery.sender import DeliveryFailure
+from tallystick.services.iso.payment import declared_forms, other_accounts
+from tallystick.services.iso.payment.declared_forms import DeclaredForms
+from tallystick.services.iso.payment.duplicate_check import DuplicateCheck, unknown_result
+from tallystick.services.iso.payment.network_rules import NetworkRules
+from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
+from tallystick.services.iso.payment.routing import DirectoryRouter
+from tallystick.services.iso.store import order_files
+from tallystick.wallet.keys.signers import LocalSigner
+from tests.e2e.gateway.gateway_calendar import (
+    RECALL,
+    STATUS,
+    TODAY,
+    about,
+    business_day,
+    net,
+    new_gateway_dir,
+    payment_on,
+    postpone_routing,
+    sepa_about,
+    sepa_payment,
+    txid,
+    uetr,
+)
+from tests.e2e.gateway.stepped_gateway import (
+    build_customer_file,
+    build_evidence,
+    execute_sql,
+    fetch_payee_balance,
+    run_gateway,
+)
+from tests.unit.network.iso20022.samples import DAY, to_batch
+
+__all__ = ["net", "new_gateway_dir", "txid", "uetr"]
+SETTINGS = ("uetr", "txid", "any")
+
+
+@pytest.fixture(autouse=True)
+def forget_declarations(monkeypatch):
+    """Start a new sequence of markers, because `uetr` is permanent on the shared network."""
+
+    def forget():
+        tag = Tag(b"tallystick/test/" + uuid.uuid4().hex[:12].encode())
+        monkeypatch.setattr(declared_forms, "_MARKER_ID", tag)
+
+    forget()
+    return forget
+
+
+@pytest.fixture
+def no_wait(monkeypatch):
+    """Record each change as if the wait after it were over."""
+    create = DeclaredForms.__init__
+    monkeypatch.setattr(DeclaredForms, "__init__", lambda *args: create(*args[:-1], 0))
+
+
+@pytest.fixture
+def claims(monkeypatch):
+    """The notes of the claims that have been submitted."""
+    submit, submitted = RefusalRecorder._submit_markers, []
+
+    async def record(self, notes, *args):
+        submitted.extend(note for note in notes.values() if note.startswith(b"TxId"))
+        return await submit(self, notes, *args)
+
+    monkeypatch.setattr(RefusalRecorder, "_submit_markers", record)
+    return submitted
+
+
+async def send(hub, text):
+    result = await hub.gateway.inbox._intake.ingest_request(text.encode())
+    if result.rejection:
+        assert "payment_id" in result.rejection.sentence
+        return ["refused"]
+    return await hub.process_messages()
+
+
+@pytest.mark.long(after=2)
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("txid", "uetr"),
+        ("uetr", "txid"),
+        ("uetr", "uetr"),
+        ("txid", "txid"),
+        *itertools.product(["any"], SETTINGS[:2]),
+        *itertools.product(SETTINGS[:2], ["any"]),
+    ],
+)
+async def test_other_form_is_not_paid_after_a_change(
+    net, new_gateway_dir, no_wait, claims, forget_declarations, first, second
+):
+    for form in SETTINGS[:2] if first == "any" else [first]:
+        forget_declarations()
+        txid, uetr = uuid.uuid4().hex, str(uuid.uuid4())
+        original, copy = sepa_payment(txid, uetr), sepa_payment(txid)
+        if form == "txid":
+            original, copy = copy, original
+        before, folder = await fetch_payee_balance(net), new_gateway_dir()
+        async with run_gateway(folder, payment_id=first) as hub:
+            await hub.take(original)
+        unsigned_backup = new_gateway_dir(folder)
+        async with run_gateway(folder, payment_id=first) as hub:
+            assert first == "any" or await send(hub, copy.replace(txid, "NEW")) == ["refused"]
+            assert await hub.process_messages() == ["ACSC"]
+            assert await hub.answers(sepa_about(STATUS, txid, uetr)) == ["ACSC"]
+        assert bool(claims) == (first == "any")
+        async with run_gateway(new_gateway_dir(), payment_id=second) as hub:
+            statuses = await hub.answers(sepa_about(STATUS, txid), sepa_about(RECALL, txid))
+            assert statuses == ["ACSC" if form == "txid" else "PDNG", "RJCR NARR"]
+            assert "safe to resend" not in "".join(hub.responses)
+            assert await send(hub, copy) == [
+                {"any": "ACSC", "txid": "PDNG", "uetr": "refused"}[first]
+            ]
+        for restored in (unsigned_backup, folder):
+            async with run_gateway(restored, payment_id=second) as hub:
+                assert set(await send(hub, copy)) == {"ACSC"}
+        assert await fetch_payee_balance(net) == before + 1_00
+
+
+@pytest.mark.long(after=1)
+@pytest.mark.parametrize("setting", ["txid", "uetr"])
+async def test_copy_of_an_open_payment_is_not_paid(
+    net, new_gateway_dir, no_wait, txid, uetr, setting, monkeypatch
+):
+    first, second = (None, uetr) if setting == "txid" else (uetr, None)
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
+        with monkeypatch.context() as patch:
+            patch.setattr(DirectoryRouter, "resolve_routes", postpone_routing)
+            assert await send(hub, sepa_payment(txid, first)) == ["PDNG"]
+        assert await send(hub, sepa_payment(txid, second)) == ["ACSC", "PDNG"]
+        (settled,) = (text for text in hub.responses if "ACSC" in text)
+        assert (uetr in settled) == (setting == "uetr")
+        assert await hub.process_messages() == ["ACSC"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_running_instance_follows_a_change_and_the_new_form_waits(
+    net, new_gateway_dir, no_wait, claims, txid, uetr
+):
+    async with (
+        run_gateway(new_gateway_dir(), payment_id="txid") as old,
+        run_gateway(new_gateway_dir(), payment_id="uetr") as new,
+    ):
+        assert await send(old, sepa_payment(f"{txid}-1")) == ["ACSC"]
+        await old.take(sepa_payment(txid))
+        forms = new.gateway.worker._parts.processor.transaction_claims.forms
+        forms._valid_for_ms = 600_000
+        assert await send(new, sepa_payment(txid, uetr)) == ["PDNG"]
+        assert "payment_id has changed" in new.responses[0]
+        assert not claims
+        assert await old.process_messages() == ["ACSC"]
+        before = await fetch_payee_balance(net)
+        assert len(claims) == 1
+        assert await new.process_messages() == ["ACSC"]
+    assert await fetch_payee_balance(net) == before
+
+
+@pytest.mark.long(after=1)
+@pytest.mark.parametrize("setting", ["txid", "any"])
+async def test_batch_that_is_resent_whole_reordered_and_singly_pays_once(
+    net, new_gateway_dir, no_wait, txid, setting
+):
+    texts = [sepa_payment(f"{txid}-{number}", offset=-(number == 2)) for number in range(3)]
+    before, statuses = await fetch_payee_balance(net), ["ACSC", "ACSC", "RJCT TM01"]
+    copies = [to_batch(*texts), to_batch(*texts[::-1]), "".join(map(to_batch, texts))]
+    for first in copies:
+        async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
+            assert await send(hub, first) == statuses
+            assert await hub.answers(*copies) == []
+    assert await fetch_payee_balance(net) == before + 2_00
+
+
+async def test_strict_gateway_refuses_address_lines_unless_the_payment_was_made(
+    net, new_gateway_dir, uetr
+):
+    text = payment_on(uetr, 0).replace(
+        "<TwnNm>Bonn</TwnNm><Ctry>DE</Ctry>", "<AdrLine>Bonn</AdrLine>"
+    )
+    async with run_gateway(new_gateway_dir(), structured_addresses=True) as strict:
+        result = await strict.gateway.inbox._intake.ingest_request(text.encode())
+        assert "structured_addresses" in result.rejection.sentence
+        async with run_gateway(new_gateway_dir()) as hub:
+            assert await hub.answers(text) == ["ACSC"]
+        assert await strict.answers(text) == ["ACSC"]
+
+
+async def test_future_orders_wait_in_the_gateway_and_can_be_recalled(
+    net, new_gateway_dir, txid, uetr
+):
+    text = build_customer_file(txid, "1.00")
+    batch = re.search("<PmtInf>.*</PmtInf>", text)[0]
+    batches = [batch.replace(DAY, str(TODAY + timedelta(days=days))) for days in (0, 20, 400)]
+    batches[1] = batches[1].replace("</PmtId>", f"<UETR>{uetr}</UETR></PmtId>")
+    text = text.replace(batch, "".join(batches)).replace("<NbOfTxs>1", "<NbOfTxs>3", 1)
+    before = await fetch_payee_balance(net)
+    async with run_gateway(new_gateway_dir(), schedule_orders=True) as hub:
+        assert await hub.answers(text) == ["ACSC", "PDNG", "RJCT DT01"]
+        assert f"scheduled for {TODAY + timedelta(days=20)}" in "".join(hub.responses)
+        assert await hub.database.read(order_files.read_due_backlog, unix_ms()) == (1, None)
+        assert await hub.answers(about(uetr, STATUS)) == ["PDNG"]
+        assert await hub.answers(about(uetr, RECALL)) == ["CNCL", "RJCT DS02"]
+    async with run_gateway(new_gateway_dir(), schedule_orders=True) as hub:
+        assert await hub.answers(text) == ["ACSC", "RJCT DS02", "RJCT DT01"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_order_for_a_holiday_is_paid_on_the_next_business_day(
+    net, new_gateway_dir, txid, monkeypatch
+):
+    async def read_calendar(*_, **__):
+        return structs.replace(NO_CALENDAR, days=(business_day(-3, -72, -71, -70), today))
+
+    async def fail_to_deliver(_, payments):
+        dates.extend(payment.message.content.settlement_date for payment in payments)
+        return [DeliveryFailure("", "no response")] * len(payments)
+
+    monkeypatch.setattr(NetworkRules, "calendar", read_calendar)
+    text = build_customer_file(txid, "1.00").replace(DAY, str(TODAY - timedelta(days=1)))
+    folder, today, dates = new_gateway_dir(), business_day(0, 0.5, 2, 3), []
+    async with run_gateway(folder, schedule_orders=True) as hub:
+        assert await hub.answers(text) == ["PDNG"]
+        execute_sql(folder, "UPDATE iso_messages SET came_ms = came_ms - 864000000")
+        today = business_day(0, 0, 2, 3)
+        with monkeypatch.context() as patch:  # its ten days do not count towards `give_up_s`
+            patch.setattr(
+                hub.gateway.worker._parts.processor,
+                "_sender",
+                SimpleNamespace(hand_over=fail_to_deliver),
+            )
+            assert await hub.process_messages() == []
+        assert min(dates) >= TODAY
+        assert await hub.process_messages() == ["ACSC"]
+
+
+@pytest.mark.parametrize("is_block_lost", [False, True])
+async def test_uetr_is_permanent(net, new_gateway_dir, txid, uetr, monkeypatch, is_block_lost):
+    async def lose_markers(self, account, id_):
+        use = await look_up(self, account, id_)
+        if use and is_block_lost and use.note.startswith((b"uetr\0", b"any\0")):
+            return replace(unknown_result("The block is pruned."), remembered_status="RJCT")
+        return use
+
+    before, look_up = await fetch_payee_balance(net), DuplicateCheck._look_up_id
+    async with run_gateway(new_gateway_dir(), payment_id="uetr") as hub:
+        assert await send(hub, sepa_payment(txid, uetr)) == ["ACSC"]
+    monkeypatch.setattr(DuplicateCheck, "_look_up_id", lose_markers)
+    async with run_gateway(new_gateway_dir(), payment_id="any") as hub:
+        assert await send(hub, sepa_payment(txid)) == ["PDNG"]
+        assert "permanent" in hub.responses[0]
+        assert await send(hub, sepa_payment(f"{txid}-1")) == ["refused"]
+        assert await send(hub, sepa_payment(txid, uetr)) == ["ACSC", "ACSC"]
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+@pytest.mark.parametrize("setting", ["txid", "uetr"])
+async def test_only_the_message_that_was_paid_gets_its_status_after_a_restore(
+    net, new_gateway_dir, txid, uetr, setting
+):
+    ids, before = (txid, uetr if setting == "uetr" else None), await fetch_payee_balance(net)
+    for _ in range(2):  # each copy has a new MsgId
+        async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
+            assert await send(hub, sepa_payment(*ids)) == ["ACSC"]
+    async with run_gateway(new_gateway_dir(), payment_id=setting) as hub:
+        other = sepa_payment(*ids).replace("Boulangerie", "Boucherie")
+        assert await send(hub, other) == ["RJCT AM05"]
+        assert await hub.answers(sepa_about(STATUS, *ids)) == ["ACSC"]
+        assert await send(hub, sepa_payment(*ids)) == ["ACSC"]
+        for text, status in (sepa_payment(*ids), b">ACSC<"), (other, b">AM05<"):
+            result = await hub.gateway.inbox._intake.ingest_request(text.encode())
+            (content,) = await hub.gateway.worker._parts.answers.read_contents(result.repeated)
+            assert status in content
+    assert await fetch_payee_balance(net) == before + 1_00
+
+
+async def test_payment_without_a_fingerprint_needs_the_word_of_the_payees_bank(
+    net, new_gateway_dir, uetr
+):
+    async def deliver(bank, payments):
+        return [build_evidence(bank, payments[0].to_outbound(b"", None), roots.pop())]
+
+    roots, id_ = [b"\1" * 32, b"\2" * 32], derive_payment_id("pacs.008", uetr)
+    async with run_gateway(new_gateway_dir()) as hub, net.wallet("bank-a") as bank:
+        assert await bank.pay(net.account("bank-b"), "1.00", "EUR", id=id_, payload_root=roots[0])
+        hub.gateway.worker._parts.processor.statuses._deliver = deliver
+        assert await hub.answers(payment_on(uetr, 0)) == ["PDNG"]
+        assert await hub.process_messages() == ["ACSC"]
+
+
+@pytest.mark.parametrize(("tier", "status"), [(2, "ACSC"), (3, "PDNG")])
+async def test_customer_cannot_stop_a_payment_of_a_running_gateway(
+    net, new_gateway_dir, uetr, monkeypatch, tier, status
+):
+    key = LocalSigner.generate()
+    account = await asyncio.to_thread(net.open_account, "bank-a", key, tier)
+    await asyncio.to_thread(net.fund, account, "1.00", "EUR")
+    async with net.wallet("bank-a", account, key) as other:
+        started_ms = unix_ms() - other.terms.max_validity_ms
+        id_ = derive_payment_id("pacs.008", uetr)
+        assert await other.pay(net.account("bank-b"), "1.00", "EUR", id=id_)
+    monkeypatch.setattr(other_accounts, "unix_ms", lambda: started_ms)
+    async with run_gateway(new_gateway_dir()) as hub:
+        assert await hub.answers(payment_on(uetr, 0)) == [status]
+
+
+async def test_inquiry_does_not_make_uetr_permanent(net, new_gateway_dir, txid):
+    folder = new_gateway_dir()
+    async with run_gateway(folder, payment_id="uetr") as hub:
+        assert await send(hub, sepa_payment(txid)) == ["refused"]
+        await hub.answers(sepa_about(STATUS, txid))
+    async with run_gateway(folder, payment_id="txid") as hub:
+        assert await send(hub, sepa_payment(txid)) == ["ACSC"]

@@ -1,0 +1,240 @@
+"""Instant payments between real gateways, under races, crashes and an earlier release."""
+
+import asyncio
+import signal
+from contextlib import ExitStack
+
+import pytest
+from typer.testing import CliRunner
+
+from localnet.gateway import LocalGateway
+from localnet.network import (
+    ChildProcess,
+    LocalNetwork,
+    ScriptError,
+    tallystick_command,
+)
+from localnet.releases import unpack_previous_release
+from tallystick.__main__ import app
+from tallystick.common.clock import unix_ms
+from tallystick.network.proofs.json_format import receipt_from_bytes
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.iso.delivery import offer_sender
+from tallystick.services.iso.intake.file_intake import Intake
+from tallystick.services.iso.messages import instant_terms
+from tallystick.services.iso.messages.message_ids import get_uetr
+from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
+from tallystick.services.iso.store.message_store import find_messages
+from tallystick.testing import free_base_port, running_network
+from tests.e2e.gateway.gateway_crashes import back_up_store, restore_store
+from tests.e2e.gateway.instant_banks import LEAD_MS, Bank, find_uetr, wait_for
+from tests.e2e.gateway.stepped_gateway import fetch_payee_balance
+from tests.unit.network.iso20022.samples import DAY
+from tests.unit.services.iso.instant_samples import INSTANT, build_answer, summarize
+
+SETTLED = "ACSC", "ACSC"
+
+
+def run_command(*arguments):
+    return CliRunner().invoke(app, list(map(str, arguments)))
+
+
+@pytest.fixture(scope="module")
+def net(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("instant") / "network"
+    with running_network(folder, members=1, latest_level=True) as net, ExitStack() as stack:
+        net.gateways = [
+            LocalGateway(LocalNetwork(folder), f"bank-{name}", port=free_base_port(1))
+            for name in "abc"
+        ]
+        for local in net.gateways:
+            net.fund(net.account(local.bank), "100.00", "EUR")
+            local.create_config()
+            stack.callback(local.stop)
+        for local in net.gateways[:2]:
+            follow_ledger(local)
+        for local in net.gateways[1:]:
+            local.trust_gateway(net.gateways[0])
+            net.gateways[0].trust_gateway(local)
+        yield net
+
+
+def follow_ledger(local):
+    command = tallystick_command("books", "follow", "--config", str(local.books))
+    local.following = ChildProcess.start("the books service", command, local.folder / "hub.log")
+
+
+@pytest.fixture
+def banks(net, monkeypatch):
+    monkeypatch.setattr(instant_terms, "CLOCK_LEAD_MS_MAX", 4 * LEAD_MS)
+    monkeypatch.setattr(offer_sender, "ROUND_S_MAX", 90)
+    return list(map(Bank, net.gateways))
+
+
+async def test_payment_that_is_processed_twice_has_one_provable_outcome(net, banks, tmp_path):
+    a, b, _ = banks
+    before = await fetch_payee_balance(net)
+    async with a.run(), b.run():
+        accepted, refused = a.build(b, **{DAY: "2099-01-01"}), a.build(b, lead_ms=0)
+        paying, uetr = asyncio.create_task(a.pay(b, accepted, answer="")), find_uetr(accepted)
+        assert await a.pay(b, refused) == ("RJCT FF01", None)
+        await wait_for(lambda: b.heard["offers", uetr])
+        database = a.gateway.offers.offers.database
+        rows = await database.read(find_messages, [derive_payment_id("pacs.008", uetr)])
+        b.send(build_answer(uetr))
+        await a.gateway.worker._dispatch_messages(list(rows.values()))  # as after a takeover
+        assert await paying == SETTLED
+        # Once the payer's books show a later payment, they also have the earlier ones.
+        assert await b.pay(a, b.build(a, "0.10", **{"<UETR>": "<TxId>T</TxId><UETR>"})) == SETTLED
+    assert await fetch_payee_balance(net) == before + 90
+    await asyncio.to_thread(check_proofs, net, tmp_path / "proof", accepted, refused)
+
+
+def check_proofs(net, file, accepted, refused):
+    def prove(local, text, *options):
+        result = run_command(
+            "iso", "prove", find_uetr(text), "-o", file, "--config", local.config, *options
+        )
+        if result.exit_code:
+            return None
+        result = run_command("receipt", "verify", file, "--genesis", net.genesis_file)
+        assert result.exit_code == 0, result.output
+        return (
+            Status(receipt_from_bytes(file.read_bytes()).outcome.status).name.lower()
+            if options
+            else "settled"
+        )
+
+    payer, payee, _ = net.gateways
+    assert [prove(payer, accepted), prove(payee, accepted), prove(payer, refused)] == [
+        "settled",
+        "settled",
+        None,
+    ]
+    assert [prove(payer, text, "--rejection") for text in (refused, accepted)] == ["rejected", None]
+
+
+async def test_large_file_delays_no_instant_payment(banks, monkeypatch):
+    """The file is read to its end only after the instant payments are final."""
+    a, b, _ = banks
+    reading, may_end = [], asyncio.Event()
+    store_messages = Intake._store_messages
+
+    async def read_slowly(intake, *arguments):
+        if type(intake) is Intake:
+            reading.append(intake)
+            await may_end.wait()
+        return await store_messages(intake, *arguments)
+
+    monkeypatch.setattr(Intake, "_store_messages", read_slowly)
+    async with a.run(answer_s=30), b.run():
+        files = {x: x.send(x.build(y, **{INSTANT: ""}) + " " * 40_000) for x, y in ((a, b), (b, a))}
+        await wait_for(lambda: len(reading) == 2)
+        for padding in "", " " * 40_000:
+            assert await a.pay(b, a.build(b, lead_ms=3 * LEAD_MS) + padding) == SETTLED
+            body = (a.build(b) + padding).encode()
+            _, response = await asyncio.to_thread(a.local.call, "POST", "/v1/iso20022", body)
+            assert summarize(response.decode()) == "ACSC"
+        may_end.set()
+        assert [await bank.wait_for_status("out", files[bank]) for bank in files] == ["ACSC"] * 2
+
+
+async def test_crash_and_restore_at_each_step_change_no_answer(net, banks, monkeypatch):
+    a, b, _ = banks
+    before, empty = await fetch_payee_balance(net), back_up_store(a.local.folder)
+    submit, stuck = PaymentSubmitter.submit, set()
+
+    async def submit_and_freeze(submitter, payments, report, new=()):
+        sent = [item for item in payments if get_uetr(item[1]) == find_uetr(texts["submitted"])]
+        await submit(submitter, sent, lambda _: None)
+        stuck.update(row.key for row, _ in payments)
+        await asyncio.sleep(3_600 * bool(payments))
+
+    async with b.run():
+        with monkeypatch.context() as patch:
+            patch.setattr(PaymentSubmitter, "submit", submit_and_freeze)
+            async with a.run():
+                texts = {
+                    step: a.build(b, lead_ms=4 * LEAD_MS)
+                    for step in ("offered", "signed", "submitted")
+                }
+                offered, *_ = uetrs = list(map(a.send, texts.values()))
+                b.answers[offered] = ""
+                await wait_for(lambda: len(stuck) == 2 and b.heard["offers", offered])
+        crashed = back_up_store(a.local.folder)
+        b.send(build_answer(offered))
+        for backup in (None, crashed, empty):
+            if backup:
+                a.local.following.stop(signal.SIGKILL)
+                restore_store(backup)
+                follow_ledger(a.local)
+            a.heard.clear()
+            async with a.run():
+                results = await asyncio.gather(*(a.pay(b, text) for text in texts.values()))
+                assert results == [SETTLED] * 3
+            monkeypatch.setattr(instant_terms, "ANSWER_MARGIN_MS", 600_000)  # now they are too old
+    assert [b.heard["offers", uetr] for uetr in uetrs] == [["offer", "ACSC"]] * 3
+    assert await fetch_payee_balance(net) == before + 3_00
+
+
+async def test_nothing_is_rejected_without_a_quorum(net, banks):
+    a, b, _ = banks
+    (node,) = net.running
+    async with a.run(open_after_s=1), b.run():
+        text, deadline_ms = a.build(b), unix_ms() + LEAD_MS + 8_000
+        paying, uetr = asyncio.create_task(a.pay(b, text, answer="")), find_uetr(text)
+        await wait_for(lambda: b.heard["offers", uetr])
+        await asyncio.to_thread(net.stop_node, node)
+        try:
+            b.send(build_answer(uetr))
+            old = a.send(a.build(b, lead_ms=-60_000))
+            await wait_for(
+                lambda: (
+                    a.heard["out", uetr] and a.heard["out", old] and unix_ms() > deadline_ms + 1_000
+                )
+            )
+            assert a.heard["out", uetr] == a.heard["out", old] == ["PDNG"]
+            assert b.heard["offers", uetr] == ["offer"]
+        finally:
+            await asyncio.to_thread(net.start_node, node)
+        assert await paying == ("RJCT AB03", "RJCT AB03")
+        assert await a.wait_for_status("out", old) == "RJCT AB06"
+
+
+@pytest.fixture
+def old_gateway(net, tmp_path):
+    try:
+        python = unpack_previous_release(tmp_path, "38c6d2d", "0.4.0")
+    except ScriptError as error:
+        pytest.skip(str(error))
+    local = net.gateways[2]
+    follow_ledger(local)
+    command = [
+        python,
+        "-P",
+        "-m",
+        "tallystick",
+        "iso",
+        "run",
+        "--config",
+        str(local.config),
+        "--json",
+    ]
+    local.process = ChildProcess.start(
+        "the gateway", command, local.folder / "hub.log", announces=True
+    )
+    local.process.wait_for_announcement()
+    yield
+    local.stop()
+
+
+async def test_previous_release_refuses_offers_and_pays_as_before(banks, old_gateway):
+    a, _, c = banks
+    async with a.run():
+        assert await a.pay(c, a.build(c, lead_ms=3 * LEAD_MS)) == ("RJCT CNOR", None)
+        uetr = c.send(c.build(a, lead_ms=-60_000))
+        await wait_for(
+            lambda: c.read_folders() or (c.list_statuses("out", uetr) and a.heard["received", uetr])
+        )
+        assert (c.list_statuses("out", uetr), a.heard["offers", uetr]) == (["ACSC"], [])

@@ -1,0 +1,300 @@
+"""A bank's ISO 20022 gateway on a real network, in normal operation and with crashes in the middle
+of a file.
+"""
+
+import json
+import re
+import subprocess
+import time
+import uuid
+from collections import Counter
+from collections.abc import Callable, Iterator
+from signal import SIGTERM
+
+import pytest
+
+from localnet.gateway import LocalGateway, get_root_account, open_root_wallet
+from localnet.network import ChildProcess, LocalNetwork, tallystick_command
+from tallystick.network.iso20022.messages import read
+from tests.e2e.gateway.stepped_gateway import read_statuses
+from tests.unit.network.iso20022.samples import INTERBANK_AGENTS, UETR, agent_xml, sample_document
+
+PAYMENTS = 200
+
+
+def build_message(uetr: str, amount: str = "1.00", name: str = "pacs.008.001.08") -> bytes:
+    return sample_document(name).replace(UETR, uetr).replace("1250.75", amount).encode()
+
+
+def new_uetrs(count: int) -> list[str]:
+    return [str(uuid.uuid4()) for _ in range(count)]
+
+
+def join_messages(messages: list[bytes]) -> bytes:
+    return b"<All>" + b"".join(messages) + b"</All>"
+
+
+def wait_for_bookings(hub: LocalGateway, uetrs: list[str]) -> dict[str, int]:
+    """Wait for as many camt.054 notifications as payments, and return the count for each
+    payment.
+    """
+    deadline, counts = time.monotonic() + 120, Counter[str]()
+    while counts.total() < len(uetrs) and time.monotonic() < deadline:
+        time.sleep(0.1)
+        texts = [file.read_text() for file in hub.place("booked").glob("*.xml")]
+        counts = Counter(uetr for text in texts for uetr in re.findall("<UETR>(.*?)</UETR>", text))
+        counts = Counter({uetr: counts[uetr] for uetr in uetrs if uetr in counts})
+    return dict(counts)
+
+
+@pytest.fixture(scope="module")
+def hubs(network: LocalNetwork) -> Iterator[tuple[LocalGateway, LocalGateway]]:
+    """The gateways of bank A, which is funded, and bank B. They trust each other."""
+    with open_root_wallet(network, "central-bank") as issuer:
+        assert issuer.issue(get_root_account(network, "bank-a"), "100000.00", "EUR")
+    gateways = LocalGateway(network, "bank-a"), LocalGateway(network, "bank-b")
+    for gateway in gateways:
+        gateway.create_config()
+    gateways[0].trust_gateway(gateways[1])
+    gateways[1].trust_gateway(gateways[0])
+    try:
+        for gateway in gateways:
+            gateway.start()
+        yield gateways
+    finally:
+        for gateway in gateways:
+            gateway.stop()
+
+
+@pytest.fixture
+def hub(hubs: tuple[LocalGateway, LocalGateway]) -> LocalGateway:
+    return hubs[0]
+
+
+def get_payee_balance(network: LocalNetwork) -> int:
+    """Return bank B's balance in euro cents."""
+    with open_root_wallet(network, "bank-b") as bank:
+        return bank.balance(confirmed=True).minor.get("EUR", 0)
+
+
+def wait_for(condition: Callable[[], bool], description: str) -> None:
+    deadline = time.monotonic() + 120
+    while not condition():
+        assert time.monotonic() < deadline, description
+        time.sleep(0.05)
+
+
+def test_posted_message_settles_and_duplicate_gets_same_response(
+    network: LocalNetwork, hubs: tuple[LocalGateway, LocalGateway]
+) -> None:
+    """The payee's bank receives the same message once the payment has settled."""
+    hub, payee_hub = hubs
+    (uetr,) = new_uetrs(1)
+    balance_before = get_payee_balance(network)
+    wait_for(lambda: "ACSC" in post_message(hub, build_message(uetr)), "the payment is settled")
+    first_response = hub.call("POST", "/v1/iso20022", build_message(uetr))
+    assert hub.call("POST", "/v1/iso20022", build_message(uetr)) == first_response
+    assert hub.call("GET", f"/v1/iso20022/{uetr}") == first_response
+    assert "AM05" in post_until_final(hub, build_message(uetr, "2.00"))
+    assert get_payee_balance(network) == balance_before + 100
+    assert wait_for_bookings(hub, [uetr]) == {uetr: 1}
+    (position,) = re.findall("<ClrSysRef>(.*?)</ClrSysRef>", first_response[1].decode())
+    assert len(list(hub.place("booked").glob(f"054-{position}-*.xml"))) == 1
+    wait_for(lambda: any(payee_hub.place("received").glob("*.xml")), "bank B has the message")
+    (file,) = payee_hub.place("received").glob("*.xml")
+    (message,) = read([file.read_bytes()])
+    (sent,) = read([build_message(uetr)])
+    assert message.content == sent.content
+
+
+def post_message(hub: LocalGateway, message: bytes) -> str:
+    code, body = hub.call("POST", "/v1/iso20022", message)
+    assert code == 200, body
+    return body.decode()
+
+
+def post_until_final(hub: LocalGateway, message: bytes) -> str:
+    """Resend a message until the response has a status other than PDNG, and return that response.
+
+    A request waits only a few seconds, so a slow gateway returns PDNG or no status.
+    """
+    deadline = time.monotonic() + 120
+    while not re.search("<(TxSts|Conf)>(?!PDNG)", response := post_message(hub, message)):
+        assert time.monotonic() < deadline, response
+    return response
+
+
+def are_all_settled(hub: LocalGateway, uetrs: list[str]) -> bool:
+    statuses_by_uetr = read_statuses(hub) if len(hub.answers()) >= len(uetrs) else {}
+    return all("ACSC" in statuses_by_uetr.get(uetr, ()) for uetr in uetrs)
+
+
+def test_each_order_is_paid_once_despite_crashes_mid_file(
+    network: LocalNetwork, hubs: tuple[LocalGateway, LocalGateway]
+) -> None:
+    hub, payee_hub = hubs
+    uetrs = new_uetrs(PAYMENTS)
+    balance_before = get_payee_balance(network)
+    hub.hand_in("day.xml", join_messages([build_message(uetr) for uetr in uetrs]))
+    time.sleep(0.7)  # the exact moment must not matter
+    hub.kill()
+    hub.start()
+    follower = next(name for name in network.members if name != network.find_leader())
+    network.kill(follower)
+    hub.kill(books=True)
+    hub.hand_in("again.xml", join_messages([build_message(uetr) for uetr in uetrs]))
+    hub.start()
+    network.start(follower)
+    wait_for(lambda: are_all_settled(hub, uetrs), "all are settled")
+    statuses_by_uetr = read_statuses(hub)
+    assert all(statuses_by_uetr[uetr].count("ACSC") == 1 for uetr in uetrs)
+    assert not any("RJCT" in statuses_by_uetr[uetr] for uetr in uetrs)
+    assert get_payee_balance(network) == balance_before + 100 * PAYMENTS
+    assert wait_for_bookings(hub, uetrs) == dict.fromkeys(uetrs, 1)
+    received_dir = payee_hub.place("received")
+    wait_for(lambda: len(list(received_dir.glob("*.xml"))) >= PAYMENTS, "bank B has the messages")
+
+
+def test_recall_is_pending_if_settled_and_rejected_if_unknown(hub: LocalGateway) -> None:
+    (uetr,) = new_uetrs(1)
+    wait_for(lambda: "ACSC" in post_message(hub, build_message(uetr)), "the payment is settled")
+    recall = build_message(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-1</Id>")
+    assert "<Conf>PDCR</Conf>" in post_until_final(hub, recall)
+    (unknown_uetr,) = new_uetrs(1)
+    recall = build_message(unknown_uetr, name="camt.056.001.08").replace(
+        b"<Id>M-1</Id>", b"<Id>R-2</Id>"
+    )
+    assert "<Conf>RJCR</Conf>" in post_until_final(hub, recall)
+    assert "<TxSts>ACSC</TxSts>" in post_until_final(
+        hub, build_message(uetr, name="pacs.028.001.03")
+    )
+
+
+def test_declined_recall_ends_with_payee_banks_reason(
+    hubs: tuple[LocalGateway, LocalGateway],
+) -> None:
+    hub, payee_hub = hubs
+    uetr, unknown_uetr = new_uetrs(2)
+    wait_for(lambda: "ACSC" in post_message(hub, build_message(uetr)), "the payment is settled")
+    wait_for(
+        lambda: f"<UETR>{uetr}" in read_folder_text(payee_hub, "received"), "bank B has the payment"
+    )
+    recall = build_message(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-4</Id>")
+    assert "<Conf>PDCR</Conf>" in post_until_final(hub, recall)
+    wait_for(
+        lambda: f"<OrgnlUETR>{uetr}" in read_folder_text(payee_hub, "received"),
+        "bank B has the recall",
+    )
+    post_message(payee_hub, build_message(uetr, name="camt.029.001.09"))
+    wait_for(lambda: "<Conf>RJCR</Conf>" in post_message(hub, recall), "the recall ends")
+    assert "<Cd>CUST</Cd>" in post_message(hub, recall)
+    stray = build_message(unknown_uetr, name="camt.029.001.09")
+    wait_for(lambda: "No payment with the UETR" in post_message(payee_hub, stray), "it is refused")
+
+
+def test_order_without_uetr_can_be_returned_and_recalled(
+    network: LocalNetwork, hubs: tuple[LocalGateway, LocalGateway]
+) -> None:
+    """Bank B identifies the order by the UETR that it arrived with."""
+    hub, payee_hub = hubs
+    balance_before = get_payee_balance(network)
+    orders = sample_document("pain.001.001.09").replace(
+        "<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>"
+    )
+    wait_for(
+        lambda: post_message(hub, orders.encode()).count(">ACSC<") == 2, "both orders are settled"
+    )
+
+    def list_arrived_uetrs() -> list[str]:
+        texts = (file.read_text() for file in payee_hub.place("received").glob("*.xml"))
+        return [re.findall("<UETR>(.*?)<", text)[0] for text in texts if "Anna Blau" in text]
+
+    wait_for(lambda: len(list_arrived_uetrs()) == 2, "bank B has the messages")
+    uetr, kept_uetr = list_arrived_uetrs()
+
+    def build_return(uetr: str, amount: str) -> bytes:
+        agents = agent_xml("InstgAgt", "BANKFRPP") + agent_xml("InstdAgt", "BANKDEFF")
+        return build_message(uetr, amount, "pacs.004.001.09").replace(
+            INTERBANK_AGENTS.encode(), agents.encode()
+        )
+
+    wait_for(
+        lambda: "AM09" in post_message(payee_hub, build_return(kept_uetr, "20.51")),
+        "too much is not given back",
+    )
+    wait_for(
+        lambda: "ACSC" in post_message(payee_hub, build_return(uetr, "20.00")),
+        "the return is settled",
+    )
+    assert get_payee_balance(network) == balance_before + 2 * 20_50 - 20_00
+    wait_for(
+        lambda: f"<OrgnlUETR>{uetr}" in read_folder_text(hub, "received"), "bank A has the return"
+    )
+    recall = build_message(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-3</Id>")
+    wait_for(
+        lambda: "20.00 of 20.50 EUR was returned" in post_message(hub, recall), "the recall ends"
+    )
+
+
+def read_folder_text(hub: LocalGateway, name: str) -> str:
+    return "".join(file.read_text() for file in hub.place(name).glob("*.xml"))
+
+
+def test_report_request_returns_account_report(hub: LocalGateway) -> None:
+    template = re.sub(
+        "<Acct>.*</Acct>|<RptgPrd>.*</RptgPrd>", "", sample_document("camt.060.001.05")
+    )
+    request = template.replace("camt.053", "camt.052").encode()
+    wait_for(lambda: "<BkToCstmrAcctRpt>" in post_message(hub, request), "the report comes")
+
+
+def run_screening_command(hub: LocalGateway, *args: str) -> dict:
+    command = tallystick_command("fraud", "screening", *args, "--bank", hub.bank, "--json")
+    result = subprocess.run(command, cwd=hub.folder, capture_output=True, text=True, check=False)
+    assert result.stdout, result.stderr
+    return json.loads(result.stdout)
+
+
+def test_both_banks_flag_sanctioned_name_in_message(
+    hubs: tuple[LocalGateway, LocalGateway],
+) -> None:
+    """Each bank's gateway passes the names to that bank's fraud service."""
+    services = []
+    try:
+        for hub in hubs:
+            (hub.folder / "fraud.toml").write_text('books = "books.toml"\nlisten = "127.0.0.1:0"\n')
+            (hub.folder / "list.csv").write_text(
+                "id,schema,name,aliases\nNK-1,Person,Oskel Varnik,\n"
+            )
+            run_screening_command(hub, "import", "opensanctions", "list.csv", "--name", "test")
+            command = tallystick_command(
+                "fraud", "run", "--config", str(hub.folder / "fraud.toml"), "--json"
+            )
+            services.append(
+                ChildProcess.start("fraud", command, hub.folder / "fraud.log", announces=True)
+            )
+        for service in services:
+            service.wait_for_announcement()
+        message = build_message(*new_uetrs(1)).replace(b"Boulangerie Petit", b"Oskel Varnick")
+        # No limit row enforces screening on this network, so the payment settles.
+        assert "ACSC" in post_until_final(hubs[0], message)
+        for hub in hubs:
+            wait_for(
+                lambda hub=hub: run_screening_command(hub, "status")["hits"]["open"] == 1, hub.bank
+            )
+    finally:
+        for service in services:
+            service.stop()
+        for hub in hubs:
+            run_screening_command(hub, "remove", "test")
+    for hub in hubs:
+        assert (
+            "varnick"
+            not in "".join(log_file.read_text() for log_file in hub.folder.glob("*.log")).lower()
+        )
+
+
+def test_gateway_exits_cleanly_on_sigterm(hub: LocalGateway) -> None:
+    """This test must be the last in the module, because it leaves the shared gateway stopped."""
+    assert hub.process is not None
+    assert hub.process.stop(SIGTERM, 20) == 0

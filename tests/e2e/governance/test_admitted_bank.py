@@ -1,0 +1,506 @@
+"""A bank that is admitted while wallets and services run works everywhere without a restart.
+
+Each test first starts what must learn of the bank, and then admits a bank of its own.
+"""
+
+import asyncio
+import itertools
+import json
+import re
+import shutil
+import ssl
+import time
+import tomllib
+import uuid
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, chdir
+from dataclasses import dataclass
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import aiohttp
+import pytest
+from eth_account import Account
+from msgspec import structs
+from web3 import Web3
+
+import tallystick.web3
+from localnet.network import (
+    BUSY_S,
+    ChildProcess,
+    find_free_ports,
+    get_first_port,
+    tallystick_command,
+)
+from tallystick import BlockingWallet, LocalSigner, Wallet
+from tallystick.cli.bootstrap import tokens
+from tallystick.cli.bootstrap.network_init import BANK_SCOPES
+from tallystick.common.atomic_files import create_private_file
+from tallystick.common.clock import unix_ms
+from tallystick.errors import BadFile, NotSent
+from tallystick.network.proofs.json_format import receipt_to_bytes
+from tallystick.network.wire.genesis import ParticipantEntry
+from tallystick.network.wire.ids import AccountId, ParticipantId
+from tallystick.server.auth.tokens import Scope
+from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.config import load_config as load_books_config
+from tallystick.services.books.sync.block_follower import follow
+from tallystick.services.fraud.validator_access import ValidatorAccess
+from tallystick.services.iso import service as gateway_service
+from tallystick.services.iso.config import load_config as load_gateway_config
+from tallystick.services.personal_data.payee_directory import add_payees
+from tallystick.services.personal_data.payee_entry import build_payee
+from tallystick.services.personal_data.vault import open_vault
+from tallystick.testing import RunningNetwork, running_network
+from tallystick.wallet.core.tx_builder import Terms
+from tests.e2e.compliance.compliance_guide import OFFICER, enter_bank_folder, run, run_until
+from tests.e2e.credentials import http_get
+from tests.e2e.gateway.stepped_gateway import build_message
+from tests.e2e.web3.erc20 import usd_contract
+from tests.verifier.npm_package import app, run_command
+
+__all__ = ["app"]  # pytest fixture
+pytestmark = pytest.mark.timeout(600)
+
+PASSWORD = "correct horse battery"
+BANK_NUMBERS = itertools.count(20)
+
+
+@dataclass(frozen=True)
+class Applicant:
+    """A bank whose key and token are in the network's folder, before or after its admission."""
+
+    network: RunningNetwork
+    number: ParticipantId
+    name: str
+    signer: LocalSigner
+
+    @property
+    def root(self) -> AccountId:
+        return Terms.of(self.network.file.genesis).root_account(self.number)
+
+    def admit(self) -> bytes:
+        """Admit and fund the bank, and return the admission's receipt."""
+        entry = ParticipantEntry(self.number, self.name, (self.signer.key,), 1, bytes(16))
+        with self.network.blocking_wallet("central-bank") as governor:
+            outcome = governor.admit_bank(entry)
+        assert outcome
+        for asset in ("USD", "EUR"):
+            self.network.fund(self.root, "100.00", asset)
+        return receipt_to_bytes(outcome.receipt)
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    folder = tmp_path_factory.mktemp("admitted") / "network"
+    with running_network(folder, members=1, latest_level=True) as running, chdir(folder):
+        running.start_books()
+        for asset in ("USD", "EUR"):
+            running.fund(running.account("bank-a"), "1000.00", asset)
+        yield running
+
+
+def issue_token(network: RunningNetwork, bank: ParticipantId, *scopes: Scope) -> str:
+    key, chain = tokens.load_issuer(network.folder / "tokens"), Terms.of(network.file.genesis).chain
+    return tokens.issue_token(key, chain, f"app-{bank}", scopes, bank, int(time.time()) + 3_600)
+
+
+def save_key(folder: Path, name: str, signer: LocalSigner) -> None:
+    keystore = json.dumps(signer.to_keystore(PASSWORD, fast=True))
+    create_private_file(folder / "wallets" / f"{name}.keystore.json", keystore.encode())
+    create_private_file(folder / "wallets" / f"{name}.password", PASSWORD.encode())
+
+
+@pytest.fixture
+def bank(network: RunningNetwork) -> Applicant:
+    number, signer = ParticipantId(next(BANK_NUMBERS)), LocalSigner.generate()
+    name = f"late-{number}"
+    save_key(network.folder, name, signer)
+    token = issue_token(network, number, *BANK_SCOPES)
+    create_private_file(network.folder / "tokens" / f"{name}.jwt", token.encode())
+    return Applicant(network, number, name, signer)
+
+
+def test_open_wallet_exchanges_requests_with_admitted_bank(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    with network.blocking_wallet("bank-a") as founder:
+        assert founder.find_bank(bank.name) is None
+        bank.admit()
+        with network.blocking_wallet(bank.name) as newcomer:
+            assert newcomer.account == bank.root
+            assert newcomer.pay_request(str(founder.request("2.00", "USD", "order-1")))
+            request = newcomer.request("3.00", "USD", "order-2")
+        assert request.name == bank.name
+        with pytest.raises(NotSent, match="admitted after genesis"):
+            founder.read_request(request)
+        assert founder.pay_request(str(request))
+        assert founder.banks.name_of(bank.number) == bank.name
+        assert len(founder.history(counterparty=bank.name.upper(), receipts=True)) == 2
+
+
+def test_request_of_admitted_bank_is_paid_without_access_to_its_record(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    key = LocalSigner.generate()
+    account = network.open_account("bank-a", key)
+    network.fund(account, "5.00")
+    token = network.account_token("bank-a", account)
+    with BlockingWallet.connect(network.file, key, account, token) as customer:
+        bank.admit()
+        with network.blocking_wallet(bank.name) as newcomer:
+            assert customer.pay_request(newcomer.request("1.00", "USD", "order-1"))
+        assert customer.banks.name_of(bank.number) == bank.name
+
+
+def test_default_account_is_not_selected_if_token_cannot_read_it(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    bank.admit()
+    with network.blocking_wallet("bank-a", signer=bank.signer) as wallet, pytest.raises(BadFile):
+        wallet.request("1.00", "USD", "order-1")
+
+
+@pytest.mark.parametrize("has_account", [False, True])
+def test_commands_work_as_admitted_bank(
+    network: RunningNetwork, bank: Applicant, has_account: bool
+) -> None:
+    bank.admit()
+    signing = f"--as {bank.name}" + (f" --account {bank.root.hex()}" if has_account else "")
+    request = re.findall(r"TALLYSTICK:\w+", run(f"request 1.00 USD --for order-1 {signing}")[1])[0]
+    code, output = run(f"pay {request} --as bank-a --yes")
+    assert (code, f"({bank.name})" in output) == (0, True), output
+    for command in (
+        f"account badge {bank.root.hex()} Shop",
+        "account history",
+        f"queue show USD --bank {bank.name}",
+        f"pay {network.account('bank-a').hex()} 1.00 USD --approvals {uuid.uuid4()}.json",
+    ):
+        code, output = run(f"{command} {signing}")
+        assert code == 0, output
+
+
+async def test_concurrent_bank_lookups_share_one_search(
+    network: RunningNetwork, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with network.wallet("bank-a") as wallet:
+        query = AsyncMock(wraps=wallet.reader.query_nodes)
+        monkeypatch.setattr(wallet.reader, "query_nodes", query)
+        assert (await wallet.find_bank("BANK-A")).name == "bank-a"
+        assert query.call_count == 0
+        results = await asyncio.gather(*(wallet.find_bank(f"typo-{index}") for index in range(50)))
+    assert results == [None] * 50
+    assert 1 <= query.call_count <= 2
+
+
+OFFLINE_SCRIPT = """
+import { open } from "tallystick";
+const [folder, secret, request] = process.argv.slice(2);
+const read = (payer) => `${payer.readRequest(request).bank} ${payer.account}`;
+console.log(await open(folder, { secret, token: "" }).then(read).catch(({ code }) => code));
+"""
+
+
+def test_admission_receipt_allows_offline_verification(
+    network: RunningNetwork, bank: Applicant, tmp_path: Path, app: Path
+) -> None:
+    def read_with_javascript() -> str:
+        arguments = str(tmp_path), bank.signer.reveal().hex(), str(request)
+        return run_command("node", "read.js", *arguments, folder=app).strip()
+
+    (app / "read.js").write_text(OFFLINE_SCRIPT)
+    receipt = tmp_path / "admission.json"
+    receipt.write_bytes(bank.admit())
+    with network.blocking_wallet(bank.name) as newcomer:
+        request = newcomer.request("1.00", "USD", "order-1")
+        payment = newcomer.pay(network.account("bank-a"), "1.00", "USD")
+    for name in ("network.json", "genesis.json"):
+        shutil.copy(network.folder / name, tmp_path)
+    command = f"network trust -n {tmp_path} -t tokens/bank-a.jwt --admission {receipt}"
+    assert f"admission of {bank.name}" in run(command)[1]
+    assert Wallet(tmp_path).read_request(str(request)) == request
+    assert Wallet(tmp_path, bank.signer).account == bank.root
+    assert read_with_javascript() == f"{bank.name} {bank.root.hex()}"
+
+    receipt.write_bytes(receipt_to_bytes(payment.receipt))
+    assert "is not the admission of a bank" in run(command)[1]
+    trust_file = tmp_path / "trust.json"
+    trust_file.write_text(trust_file.read_text().replace(b"late-".hex(), b"fake-".hex()))
+    assert bank.number not in Wallet(tmp_path).banks
+    assert read_with_javascript() == "BAD_FIELD"
+
+
+def test_doctor_reports_public_seed_of_admitted_bank(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    bank.admit()
+    assert "is in its admission" in run(f"doctor --as {bank.name}")[1]
+    with network.blocking_wallet(bank.name) as wallet:
+        assert wallet.replace_seed()
+        assert not wallet.has_public_seed(bank.root)
+
+
+def test_running_network_funds_accounts_through_newly_admitted_issuer(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    bank.admit()
+    assert network.account(bank.name) == bank.root
+    with network.blocking_wallet("central-bank") as governor:
+        assert governor.change_asset("EUR", issuer=bank.name)
+        try:
+            network.fund(bank.root, "1.00", "EUR")
+        finally:
+            assert governor.change_asset("EUR", issuer="central-bank")
+    with network.blocking_wallet(bank.name) as newcomer:
+        assert newcomer.balance().available["EUR"] == 101
+
+
+PAY_SCRIPT = """
+import { open } from "tallystick";
+const [folder, as, account, request] = process.argv.slice(2);
+const payer = await open(folder, { as, account: account || null });
+const { bank } = await payer.confirmRequest(request).catch(({ message }) => ({ bank: message }));
+const { status, code } = await payer.payRequest(request).catch((error) => error);
+console.log(JSON.stringify([bank, status ?? code]));
+"""
+
+
+def test_javascript_exchanges_requests_with_admitted_bank(
+    network: RunningNetwork, bank: Applicant, app: Path
+) -> None:
+    def pay(payer: str, account: bytes, request: object) -> list[str]:
+        arguments = str(network.folder), payer, account.hex(), str(request)
+        return json.loads(run_command("node", "pay.js", *arguments, folder=app))
+
+    (app / "pay.js").write_text(PAY_SCRIPT)
+    bank.admit()
+    with network.blocking_wallet(bank.name) as newcomer:
+        request = newcomer.request("1.00", "USD", "order-1")
+    assert pay("bank-a", b"", request) == [bank.name, "SETTLED"]
+    with network.blocking_wallet("bank-a") as founder:
+        founders_request = founder.request("1.00", "USD", "order-2")
+    assert pay(bank.name, bank.root, founders_request) == ["bank-a", "SETTLED"]
+    forged = structs.replace(request, badge=structs.replace(request.badge, bank=999))
+    message, code = pay("bank-a", b"", forged)
+    assert ("bank 999, which is not on this network" in message, code) == (True, "BAD_FIELD")
+
+
+def test_web3_pays_admitted_bank_at_its_first_address(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    def open_provider(name: str, signer: LocalSigner) -> tallystick.web3.Provider:
+        key = Account.from_key(signer.reveal())
+        return tallystick.web3.Provider(network.folder, key, network.token(name))
+
+    def transfer(provider: tallystick.web3.Provider, payee: LocalSigner) -> int:
+        client = Web3(provider)
+        address = Account.from_key(payee.reveal()).address
+        payment = usd_contract(client).functions.transfer(address, 5).transact()
+        return client.eth.wait_for_transaction_receipt(payment)["status"]
+
+    founder_key = network.signer("bank-a")
+    with open_provider("bank-a", founder_key) as founder:
+        assert Web3(founder).eth.block_number > 0
+        bank.admit()
+        with open_provider(bank.name, bank.signer) as newcomer:
+            assert transfer(newcomer, founder_key) == 1
+        with network.blocking_wallet(bank.name) as wallet:
+            assert wallet.replace_keys([LocalSigner.generate().key])
+        network.fund(bank.root, "0.01")  # returns once the books have the new key
+        assert transfer(founder, bank.signer) == 1
+
+
+@asynccontextmanager
+async def sign_in(network: RunningNetwork, token: str) -> AsyncIterator[Callable]:
+    """Yield a function that returns the HTML of a books page, after submitting any form."""
+    context = ssl.create_default_context(cafile=network.folder / "books" / "keys" / "tls.crt")
+    async with aiohttp.ClientSession(
+        network.file.books[0].url,
+        connector=aiohttp.TCPConnector(ssl=context),
+        cookie_jar=aiohttp.CookieJar(unsafe=True),
+        raise_for_status=True,
+    ) as session:
+
+        async def open_page(path: str, form: dict[str, str] | None = None, **query: str) -> str:
+            async with session.get(path, params=query) as response:
+                page = await response.text()
+            if form is None:
+                return page
+            hidden_fields = dict(re.findall(r'hidden" name="(\w+)" value="(.*?)"', page))
+            async with session.post(path, data=hidden_fields | form) as response:
+                return await response.text()
+
+        await open_page("/sign-in", form={"token": token})
+        yield open_page
+
+
+async def test_books_service_serves_admitted_bank_without_restart(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    option = f'<option value="{bank.number}"'
+    async with sign_in(network, network.token("regulator")) as open_as_supervisor:
+        assert option not in await open_as_supervisor("/payments")
+        await asyncio.to_thread(bank.admit)
+        for path in ("/payments", "/accounts", "/compliance"):
+            page = await open_as_supervisor(path, bank=str(bank.number))
+            assert (option in page, "Unknown bank" in page) == (True, False), path
+        assert bank.name in await open_as_supervisor("/queue", bank=str(bank.number))
+        assert f"To or from {bank.name}" in await open_as_supervisor("/search", q=bank.name)
+    token = network.token(bank.name)
+    async with sign_in(network, token) as open_as_newcomer:
+        assert bank.name in await open_as_newcomer(f"/accounts/{bank.root.hex()}")
+    listing = json.loads(http_get(network, "books", "/v1/accounts", token))
+    assert [account["account"] for account in listing["accounts"]] == [bank.root.hex()]
+    async with network.wallet(bank.name) as newcomer:
+        request = newcomer.request("1.00", "USD", "order-1")
+    async with sign_in(network, network.token("bank-a")) as open_as_founder:
+        page = await open_as_founder("/pay/request", form={"request": str(request)})
+    assert ("order-1" in page, 'role="alert"' in page.partition("<main")[2]) == (True, False), page
+
+
+class Gateway:
+    """A bank's gateway on a shard of its own, which runs in this process."""
+
+    def __init__(self, network: RunningNetwork, name: str, number: int, bic: str) -> None:
+        self.name, self.number, self.folder = name, number, network.folder / "hubs" / name
+        self.config, self.books = self.folder / "iso.toml", self.folder / "books.toml"
+        self.address = f"127.0.0.1:{find_free_ports(1, get_first_port() + 1_500 + 10 * number)}"
+        books = tomllib.loads((network.folder / "books" / "books.toml").read_text())
+        for key in ("network", "token", "jwks", "tls_key", "tls_certificate"):
+            books[key] = str(network.folder / "books" / books[key])
+        settings = {
+            "books": "books.toml",
+            "keystore": f"../../wallets/{name}.keystore.json",
+            "password": f"../../wallets/{name}.password",
+            "token": f"../../tokens/{name}.jwt",
+            "bic": bic,
+            "listen": self.address,
+            "hand_over": True,
+        }
+        self.folder.mkdir(parents=True)
+        for path, values in (
+            (self.books, books | {"banks": [str(number)]}),
+            (self.config, settings),
+        ):
+            path.write_text("".join(f"{key} = {json.dumps(values[key])}\n" for key in values))
+
+    async def run_command(self, command: str) -> str:
+        code, output = await asyncio.to_thread(run, f"{command} --config {self.config}")
+        assert code == 0, output
+        return output
+
+    def follow_ledger(self, stack: AsyncExitStack) -> None:
+        config, stopping = load_books_config(self.books), asyncio.Event()
+        database = open_books(config, self.books)
+        stack.push_async_callback(database.close)
+        stack.push_async_callback(
+            asyncio.wait, [asyncio.create_task(follow(config, database, stopping))]
+        )
+        stack.callback(stopping.set)
+
+    async def start(self, stack: AsyncExitStack) -> None:
+        await self.run_command(f"iso card --address https://{self.address}")
+        is_ready = asyncio.Event()
+        config = load_gateway_config(self.config)
+        task = asyncio.create_task(
+            gateway_service._serve(config, self.config, lambda _: is_ready.set())
+        )
+        task.add_done_callback(lambda _: is_ready.set())
+        stack.push_async_callback(asyncio.wait, [task])
+        stack.callback(task.cancel)
+        await is_ready.wait()
+        assert not task.done(), task.exception()
+
+    async def add_partner(self, other: "Gateway", root: AccountId) -> None:
+        descriptor = load_gateway_config(other.config)
+        assert other.name in await self.run_command(f"iso trust {descriptor.card}")
+        config = load_books_config(self.books)
+        vault, database = open_vault(config, self.books), open_books(config, self.books)
+        payee = build_payee(other.name, root, bic=descriptor.bic)
+        try:
+            await database.write_durably(add_payees, vault, self.number, [payee], [], "test", 1)
+        finally:
+            await database.close()
+            vault.close()
+
+    async def wait_for_message(self, folder: str, *texts: str) -> None:
+        deadline_s = time.monotonic() + BUSY_S
+        while True:
+            messages = [path.read_text() for path in self.folder.glob(f"messages/{folder}/*.xml")]
+            if any(all(text in message for text in texts) for message in messages):
+                return
+            assert time.monotonic() < deadline_s, messages
+            await asyncio.sleep(0.1)
+
+
+async def test_running_gateway_exchanges_payments_with_admitted_banks_shard(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    founder = Gateway(network, "bank-a", 2, "BANKDEFF")
+    newcomer = Gateway(network, bank.name, bank.number, "BANKFRPP")
+    swapped_bics = {"BANKDEFF": "BANKFRPP", "BANKFRPP": "BANKDEFF"}
+    async with AsyncExitStack() as stack:
+        founder.follow_ledger(stack)
+        newcomer.follow_ledger(stack)  # the shard is assigned before the admission
+        await founder.start(stack)
+        await asyncio.to_thread(bank.admit)
+        await newcomer.start(stack)
+        await founder.add_partner(newcomer, bank.root)
+        await newcomer.add_partner(founder, network.account("bank-a"))
+        for payer, payee in ((founder, newcomer), (newcomer, founder)):
+            uetr = str(uuid.uuid4())
+            message = build_message(uetr, "pacs.009.001.08")
+            if payer is newcomer:
+                message = re.sub("BANKDEFF|BANKFRPP", lambda bic: swapped_bics[bic[0]], message)
+            (payer.folder / "order.xml").write_text(message)
+            (payer.folder / "order.xml").rename(payer.folder / "messages" / "in" / "order.xml")
+            await payer.wait_for_message("out", uetr, "ACSC")
+            await payee.wait_for_message("received", uetr)
+
+
+async def test_running_fraud_service_verifies_credential_of_admitted_bank(
+    network: RunningNetwork, bank: Applicant
+) -> None:
+    config = Mock(network=network.folder, token=network.folder / "tokens" / "bank-a.jwt")
+    access = ValidatorAccess(config, network.file.genesis)
+    await access.reload()
+    try:
+        await asyncio.to_thread(bank.admit)
+        async with network.wallet(bank.name) as newcomer:
+            credential = newcomer.sign_payee_credential(bank.root, "Shop")
+        assert await access.verify_payee_credential(str(credential), unix_ms()) == credential
+        forged = structs.replace(credential, bank=999)
+        assert await access.verify_payee_credential(str(forged), unix_ms()) is None
+    finally:
+        await access.close()
+
+
+@pytest.mark.parametrize("runs_service", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_admitted_bank_sets_up_its_fraud_service(
+    runs_service: bool,
+    network: RunningNetwork,
+    bank: Applicant,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    request: pytest.FixtureRequest,
+) -> None:
+    bank.admit()
+    key = LocalSigner.generate()
+    customer = network.open_account(bank.name, key)
+    network.fund(customer, "10.00")
+    enter_bank_folder(network, bank.name, tmp_path, monkeypatch)
+    Path("payees.csv").write_text(f"name,account\nJonas Achterberg,{customer.hex()}\n")
+    run_until(f"payees import payees.csv --as {bank.name}", ["added: 1"])
+    options = f"{OFFICER} --list eu=example.csv --listen 127.0.0.1:{find_free_ports(1)}"
+    code, output = run(f"compliance init --as {bank.name} {options} --no-model --yes")
+    assert code == 0, output
+    run_until(f"compliance check --bank {bank.name}", ["ok      ledger"])
+    if not runs_service:
+        return
+    service = ChildProcess.start("fraud", tallystick_command("fraud", "run"), tmp_path / "log")
+    request.addfinalizer(service.stop)
+    run_until(f"compliance check --bank {bank.name}", ["ok      service"])
+    with network.blocking_wallet("bank-a") as founder:
+        payment_request = founder.request("1.00", "USD", "order-1")
+    with network.blocking_wallet(bank.name, customer, key) as wallet:
+        assert wallet.pay_request(payment_request), "it settles only if it was screened"

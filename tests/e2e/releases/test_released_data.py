@@ -1,0 +1,192 @@
+"""Data stored by earlier releases opens, upgrades to the latest protocol level, and keeps working.
+Skipped if the data is missing.
+"""
+
+import json
+import os
+import re
+import shutil
+import signal
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from localnet.network import (
+    BOOKS,
+    LocalNetwork,
+    find_free_ports,
+    tallystick_command,
+    wait_until,
+)
+from tallystick.__main__ import app
+from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
+from tests.selection import mark_long_after
+
+RELEASED = Path(__file__).resolve().parents[4] / "shared" / "released"
+ARCHIVES = (
+    *("38c6d2d/level-8", "3f85328/level-7", "3f85328/recovered", "9d94f64/level-6"),
+    *("72ae21c/level-3", "96f61fa/pbft", "96f61fa/raft", "f95818e/pbft", "f95818e/raft"),
+)
+"""The stored networks, by the commit of their release. The first three are from 0.4.0 and 0.3.0."""
+BANK_A, BANK_B = "parties/bank-a", "parties/bank-b"
+"""The parties' folders in a founded network."""
+DEFAULT_TOKENS = {
+    f"tokens/{bank}.jwt": f". --subject {bank} --participant {bank} --scope submit --scope read:own"
+    for bank in ("central-bank", "bank-a")
+} | {"tokens/books.jwt": ". --subject books --scope read:all"}
+"""The arguments of `network token` by file, for the archives that do not list theirs."""
+PORT_COUNT = 20
+READY_TIMEOUT_S = 180
+
+
+def run(command: str, codes=(0,)) -> str:
+    result = CliRunner().invoke(app, command.split(), catch_exceptions=False)
+    assert result.exit_code in codes, f"{command}\n{result.output}"
+    return result.stdout
+
+
+def issue_token(arguments: str) -> str:
+    return json.loads(run(f"network token {arguments} --json"))["token"]
+
+
+def raise_level_jointly(level: int) -> None:
+    """Upgrade a network whose two banks each hold a validator and one of the governor's keys."""
+    first, second = (f"--network {bank} --as governor" for bank in (BANK_A, BANK_B))
+    run(f"network level ready {level} --out ready-{level}.json {second}", (1,))  # one of two
+    run(f"network level raise {level} --ready ready-{level}.json --approvals {level}.json {first}")
+    for signer in (first, second):
+        run(f"approval sign {level}.json {signer}")
+    run(f"approval send {level}.json {first}")
+
+
+class ArchivedNetwork(LocalNetwork):
+    """An unpacked archive in the current directory. A server's name is the path of its folder."""
+
+    def __init__(self, folder: Path, name: str, expected: dict) -> None:
+        super().__init__(folder)
+        self.name, self.expected = name, expected
+        self.nodes = list(expected["heights"])
+        self.has_bank = Path(BANK_A, "bank.toml").exists()
+        self.clients: dict[str, HttpsClient] = {}
+
+    def start_servers(self) -> None:
+        """Start the nodes, and either the books service or all services of `bank setup`."""
+        for name in self.nodes:
+            self.start_server(name)
+        if not self.has_bank and Path(books := self.expected.get("books", BOOKS)).is_dir():
+            self.start_server(books)
+        for name in self.running:
+            self.wait_ready(name, READY_TIMEOUT_S)
+        if self.has_bank:
+            run(f"bank setup {BANK_A} --yes --no-root-keys")  # renews the services' tokens
+            command = tallystick_command("bank", "run", BANK_A, "--no-node")
+            self.launch("bank", command, Path("bank.log"), announces=True).wait_for_announcement()
+
+    def start_server(self, name: str) -> None:
+        folder = self.folder / name
+        if name in self.nodes:
+            config, command = folder / "node.toml", self.command(folder.name)
+        else:
+            config, command = folder / "books.toml", self.command(BOOKS)
+        self.launch(name, [*command, "run", "--config", str(config)], folder / "server.log")
+        settings = tomllib.loads(config.read_text())
+        site = Path(name).parent if name.startswith("parties/") else "."
+        token = issue_token(f"{site} --subject regulator --scope read:all")
+        trust = pinned_tls_context(folder / settings["tls_certificate"])
+        address = settings["api_host"], settings["api_port"]
+        self.clients[name] = HttpsClient(*address, trust, READY_TIMEOUT_S, token)
+
+    def get(self, name: str, path: str, timeout_s: float = 0) -> tuple[int, bytes]:
+        return self.clients[name].request("GET", path)
+
+    def fetch_statuses(self) -> list[dict]:
+        return [self.status(name) for name in self.nodes]
+
+    def raise_to_latest_level(self) -> None:
+        governor = f"--network {BANK_A} --as bank-a" if self.has_bank else "--as central-bank"
+        for level in range(self.status(self.nodes[0])["level"] + 1, NEWEST + 1):
+            if self.name == "recovered":
+                raise_level_jointly(level)
+            else:
+                run(f"network level raise {level} {governor}")
+            self.wait_for_level(level)
+
+    def settle_payment(self) -> None:
+        """Make a new payment that the archive expects to settle on any date."""
+        if self.has_bank:
+            send = f"iso send messages/new.xml --config {BANK_A}/iso/iso.toml"
+            wait_until(
+                lambda: "<TxSts>ACSC<" in run(send, (0, 3)), "still pending", READY_TIMEOUT_S
+            )
+            return
+        # The first steps at level 7 concern a suspended bank.
+        steps = self.expected["payments"][1 if self.name == "level-7" else 0]
+        command = next(
+            step["run"]
+            for step in steps
+            if step.get("run", "").startswith("pay ") and step["exit"] == 0 and "from_s" not in step
+        )
+        old_height = self.status(self.nodes[0])["height"]
+        payment = json.loads(run(f"{command} --json"))
+        assert payment["outcome"] == "settled"
+        assert payment["height"] > old_height
+        wait_until(
+            lambda: all(self.status(name)["height"] >= payment["height"] for name in self.running),
+            "a server does not have the payment's block",
+            READY_TIMEOUT_S,
+        )
+
+
+def reassign_ports(folder: Path, old_base_port: int) -> None:
+    """Reassign the network's ports to ones that are free on this machine."""
+    new_base_port = int(os.environ.get("TALLYSTICK_TEST_PORT", "0")) or find_free_ports(PORT_COUNT)
+
+    def shift_port(number: re.Match[str]) -> str:
+        port = int(number[0])
+        return (
+            str(port - old_base_port + new_base_port)
+            if old_base_port <= port < old_base_port + PORT_COUNT
+            else number[0]
+        )
+
+    settings = (f"{name}.toml" for name in ("node", "books", "bank", "iso", "fraud"))
+    for name in ("network.json", "setup-state.json", *settings):
+        for path in folder.rglob(name):
+            path.write_text(re.sub(r"\b\d{5}\b", shift_port, path.read_text()))
+
+
+@pytest.fixture(params=mark_long_after(ARCHIVES, 3))
+def network(request, tmp_path, monkeypatch) -> Iterator[ArchivedNetwork]:
+    """The archived network with its servers running."""
+    archive = RELEASED / f"{request.param}.tar.xz"
+    if not archive.is_file():
+        pytest.skip(f"no data of that release at {archive}")
+    shutil.unpack_archive(archive, tmp_path)
+    monkeypatch.chdir(tmp_path)
+    name = Path(request.param).name
+    expected = json.loads(archive.with_name("expected.json").read_text())[name]
+    reassign_ports(tmp_path, expected["port"])
+    for file, arguments in expected.get("tokens", DEFAULT_TOKENS).items():
+        Path(file).write_text(issue_token(arguments))  # the archived ones expire
+    archived = ArchivedNetwork(tmp_path, name, expected)
+    try:
+        archived.start_servers()
+        yield archived
+    finally:
+        archived.stop()
+
+
+@pytest.mark.timeout(900)
+def test_archived_network_upgrades_to_latest_level(network: ArchivedNetwork) -> None:
+    network.raise_to_latest_level()
+    assert {status["level"] for status in network.fetch_statuses()} == {NEWEST}
+    network.settle_payment()
+    network.wait_for_same_state(network.nodes, READY_TIMEOUT_S)
+    unpruned = "nodes/bank-c" if "nodes/bank-c" in network.nodes else network.nodes[0]
+    assert network.signal(unpruned, signal.SIGTERM, READY_TIMEOUT_S) == 0
+    network.stop()
+    run(f"ledger verify --config {unpruned}/node.toml --level execute")
