@@ -6,7 +6,6 @@ See docs/internals/testing.md.
 
 import sys
 from collections.abc import Iterable, Sequence
-from fnmatch import fnmatchcase
 from pathlib import Path
 
 from recorded_costs import ROOT
@@ -73,8 +72,6 @@ _NOT_UNIT_TESTS = (
     KUBERNETES_TESTS,
     SANDBOX_TESTS,
 )
-_LOAD_TESTS = ("amlsim", "kill", "faults", "members", "failure_injection", "demos", "leader_kills")
-"""End-to-end tests that put their network under load, and therefore run one at a time."""
 
 BACKGROUND_STAGES = {
     "simulator": (SIMULATOR_TESTS,),
@@ -85,15 +82,26 @@ E2E_STAGES = {
     "operations": (OPERATIONS_TESTS,),
     "services": (SERVICES,),
     "containers": (KUBERNETES_TESTS,),
-    "e2e-c-h": ("tests/e2e/test_[c-h]*",),
-    "e2e-a-b": ("tests/e2e/test_[ab]*",),
-    "e2e-r-z": ("tests/e2e",),
+    "e2e-deployment": ("tests/e2e/deployment",),
+    # The demos also put their network under load, and only one such test may run at a time.
+    "e2e-consensus": ("tests/e2e/consensus", "tests/e2e/tools"),
+    "e2e-books": ("tests/e2e/books",),
+    "e2e-gateway": ("tests/e2e/gateway",),
     "sandbox": (SANDBOX_TESTS,),
-    "e2e-i-q": ("tests/e2e/test_[i-q]*",),
     "lifecycle": ("tests/lifecycle",),
-    "load": tuple(f"tests/e2e/test_{name}.py" for name in _LOAD_TESTS),
+    "e2e-ledger": ("tests/e2e/ledger",),
+    "e2e-payments": ("tests/e2e/payments",),
+    "e2e-releases": ("tests/e2e/releases",),
+    "e2e-governance": ("tests/e2e/governance",),
+    "e2e-compliance": ("tests/e2e/compliance",),
+    "e2e-web3": ("tests/e2e/web3",),
+    "e2e-confidentiality": ("tests/e2e/confidentiality",),
     "chaos": (CHAOS_TESTS,),
-    "screening": ("tests/e2e/test_screen*", "tests/unit/scripts/test_end_to_end_bench.py"),
+    "screening": (
+        "tests/e2e/compliance/test_screening.py",
+        "tests/e2e/tools/test_screened_bench.py",
+        "tests/unit/scripts/test_end_to_end_bench.py",
+    ),
 }
 UNIT_STAGES = {
     "pages": ("tests/unit/services/books/web",),
@@ -104,8 +112,8 @@ UNIT_STAGES = {
     "other-units": ("tests/unit",),
     "other": ("tests",),
 }
-"""The stages of a full run, in starting order, with patterns for their files or folders. A file
-belongs to its most specific pattern. Stages that install servers start first, then the longest.
+"""The stages of a full run, in starting order, with their files or folders. A file belongs to
+its most specific path. Stages that install servers start first, then the longest.
 """
 CI_FORMS = {"production": "confidential", "chaos": "ordinary", "operations": "ordinary"}
 """The form of each production network in CI. The long run uses both forms."""
@@ -121,11 +129,12 @@ def build_pytest_stage(name: str, *arguments: str, launcher: Sequence[str] = ())
 
 def plan_quick_run(pytest_args: Sequence[str], with_e2e: bool) -> Plan:
     ignored = (f"--ignore={path}" for path in (*_NOT_UNIT_TESTS, *APPLICATION_TESTS))
+    e2e_stages = [build_pytest_stage("e2e", *E2E_TESTS, *pytest_args)] if with_e2e else []
     return Plan(
         queue=(build_pytest_stage("core", "tests", *ignored, *pytest_args),),
         background=(
             build_pytest_stage("applications", *APPLICATION_TESTS, *pytest_args),
-            *[build_pytest_stage("e2e", *E2E_TESTS, *pytest_args)] * with_e2e,
+            *e2e_stages,
             build_pytest_stage("computing", *CPU_BOUND_TESTS, *pytest_args, launcher=LOW_PRIORITY),
             *_list_static_checks(),
         ),
@@ -184,10 +193,10 @@ def assign_test_files() -> dict[str, list[str]]:
     for path in sorted((ROOT / "tests").rglob("test_*.py")):
         file = str(path.relative_to(ROOT))
         _, stage = max(
-            (len(pattern.partition("[")[0]), name)
-            for name, patterns in stages.items()
-            for pattern in patterns
-            if fnmatchcase(f"{file}/", f"{pattern}/*")
+            (len(stage_path), name)
+            for name, stage_paths in stages.items()
+            for stage_path in stage_paths
+            if f"{file}/".startswith(f"{stage_path}/")
         )
         if "/node_modules/" not in file:
             files[stage].append(file)

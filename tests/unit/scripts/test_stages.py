@@ -117,3 +117,9 @@ def test_resume_skips_only_stages_that_passed_on_the_same_files(tmp_path):
         assert (list_passed("long"), list_passed("all")) == (["good"], [])
         (checkout / changed_file).write_text("changed")
         assert list_passed("long") == []
+
+
+def test_every_end_to_end_folder_has_an_end_to_end_stage():
+    files = stage_plans.assign_test_files()
+    unit_files = [file for name in stage_plans.UNIT_STAGES for file in files[name]]
+    assert [file for file in unit_files if file.startswith("tests/e2e/")] == []
