@@ -22,7 +22,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from localnet.network import ChildProcess, LocalNetwork, ScriptError, tail_log
+from localnet.errors import ScriptError
+from localnet.network import ChildProcess, LocalNetwork, tail_log
 from localnet.payers import PaymentClients
 
 PAUSE_S = 0.25

@@ -23,12 +23,13 @@ from itertools import cycle
 from pathlib import Path
 from typing import Final
 
+from localnet.errors import ScriptError
 from localnet.hub_accidents import lose_commits, open_gap, require_lost_message, restore_backup
 from localnet.hub_pending import PendingPayments, poll_wallets
 from localnet.hub_sanctions import Sanctions
 from localnet.hub_traffic import HubTraffic, run_hubs
-from localnet.network import BUSY_S, ScriptError, wait_until
 from localnet.production_instances import LEASES, BankInstance
+from localnet.waiting import TIMEOUT_S, wait_until
 
 ACCIDENTS: Final = {"restore": restore_backup, "lossy-failover": lose_commits, "gap": open_gap}
 FAULTS: Final = ("destroy", "kill", "freeze", "cut", "failover", "restart", *ACCIDENTS)
@@ -77,7 +78,7 @@ class Campaign:
             inject(fault, file_size, time.monotonic() - started_s)
             self.fault_counts[fault] += 1
             self.traffic.count_tasks()
-        wait_until(self.traffic.has_sent_every_kind, "the hubs have stopped paying", 5 * BUSY_S)
+        wait_until(self.traffic.has_sent_every_kind, "the hubs have stopped paying", 5 * TIMEOUT_S)
         return self.traffic.finish(self.sanctions.review_hits)
 
     def summarize(self) -> str:

@@ -23,7 +23,7 @@ from demos.services import ServicesDemo
 from demos.settlement import SettlementDemo
 from demos.treasury import TreasuryDemo
 from demos.upgrade import UpgradeDemo
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 from tallystick.wallet.errors import WalletError
 
 DEMOS: dict[str, type[Demo]] = {

@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import TypeAlias
 
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 from servers import (
     haproxy,
     kafka,

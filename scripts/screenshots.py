@@ -14,7 +14,8 @@ from urllib.parse import urljoin
 from PIL import Image
 from playwright.sync_api import Page, sync_playwright
 
-from localnet.network import ChildProcess, find_free_ports, wait_until
+from localnet.network import ChildProcess, find_free_ports
+from localnet.waiting import wait_until
 from tallystick.cli.sandbox.layout import PORT_COUNT, Sandbox
 from tallystick.cli.sandbox.trigger_values import LIMITED_IBANS
 from tallystick.cli.sandbox.web_proxy import create_links
@@ -80,7 +81,7 @@ def open_view(tab: Page, view: View) -> None:
         tab.goto(urljoin(tab.url, view.path))
         return view.text in tab.inner_text("main")
 
-    wait_until(has_text, f"{view.path} does not show {view.text}", TIMEOUT_S)
+    wait_until(has_text, f"{view.path} does not show {view.text}")
     if view.link:
         row = tab.locator("main :is(tr, li)", has_text=view.text)
         tab.goto(row.locator(f"a[href^='{view.link}']").first.evaluate("link => link.href"))

@@ -152,7 +152,7 @@ def save_timings(reports: Sequence[dict[str, Any]], updates_costs: bool) -> None
 
 def install_promtool() -> None:
     """The tests of the alert rules skip without it, and may start before the server tests."""
-    from localnet.network import ScriptError
+    from localnet.errors import ScriptError
     from servers import prometheus
 
     try:

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from localnet.network import BUSY_S
+from localnet.waiting import TIMEOUT_S
 from tallystick.wallet.transport.endpoints import PATIENCE
 
 
@@ -13,7 +13,7 @@ def extend_timeouts(stack: ExitStack) -> None:
     """Let wallets wait for a busy machine. With only one node, they cannot turn to another."""
     for name in ("connect_s", "answer_s"):
         stack.callback(object.__setattr__, PATIENCE, name, getattr(PATIENCE, name))
-        object.__setattr__(PATIENCE, name, BUSY_S)  # The default argument is a frozen instance.
+        object.__setattr__(PATIENCE, name, TIMEOUT_S)  # The default argument is a frozen instance.
 
 
 @pytest.fixture(scope="module", autouse=True)

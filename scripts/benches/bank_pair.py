@@ -15,19 +15,13 @@ from benches import screened_network
 from benches.payment_hubs import INSTANT, GatewayAddress
 from benches.screened_network import BANKS, LIST_FILE, BenchBank
 from localnet.consortium import Consortium
+from localnet.errors import ScriptError
 from localnet.gateway import get_root_account, open_root_wallet
-from localnet.network import (
-    BOOKS,
-    BUSY_S,
-    LocalNetwork,
-    ScriptError,
-    find_free_ports,
-    get_first_port,
-    read_command_line,
-)
+from localnet.network import BOOKS, LocalNetwork, find_free_ports, get_first_port, read_command_line
 from localnet.process_usage import list_children
 from localnet.production import PRUNING_VALIDITY_S, ProductionNetwork
 from localnet.production_bank import SERVICES
+from localnet.waiting import TIMEOUT_S
 from servers import postgres
 from servers.server_folder import ServerDirectory
 from tallystick.cli.bank.layout import HUB_TOKEN
@@ -106,7 +100,7 @@ def _add_gateway(bank: BenchBank, first: GatewayAddress, number: int) -> Gateway
     )
     bank.launch(f"gateway {number}", "iso", config)
     process = gateway.network.running[f"{gateway.bank} gateway {number}"]
-    process.wait_ready(partial(replace(gateway, port=port).call, "GET", "/readyz"), BUSY_S)
+    process.wait_ready(partial(replace(gateway, port=port).call, "GET", "/readyz"), TIMEOUT_S)
     return first._replace(folder=folder, port=port)
 
 
@@ -127,7 +121,7 @@ def _start_minimal_banks(
         bank.launch("gateway", "iso", bank.gateway.config)
     for bank in banks:
         process = network.running[f"{bank.gateway.bank} gateway"]
-        process.wait_ready(partial(bank.gateway.call, "GET", "/readyz"), BUSY_S)
+        process.wait_ready(partial(bank.gateway.call, "GET", "/readyz"), TIMEOUT_S)
         bank.wait_for_fraud_service()
     return banks
 

@@ -26,8 +26,9 @@ from benches.measurement import (
     run_network,
 )
 from benches.runner import BenchParser, Result, build_figure_table, log_progress, run_and_report
-from localnet.network import BOOKS, LocalNetwork, query_tallystick, wait_until
+from localnet.network import BOOKS, LocalNetwork, query_tallystick
 from localnet.process_usage import TICKS_PER_S
+from localnet.waiting import wait_until
 from tallystick.services.books.index.rebuild import READER_GRACE_S
 
 RATE = 1_000
@@ -87,12 +88,15 @@ def measure_catch_up(network: LocalNetwork, settled_per_s: float) -> dict[str, f
         file.unlink()
     network.start(BOOKS)
     count_payments = partial(_count_indexed_payments, network)
-    initial_payments = wait_until(count_payments, "the books service did not start indexing", 600)
+    initial_payments = wait_until(
+        count_payments, "the books service did not start indexing", 600, interval_s=0.05
+    )
     started_at, initial_cpu_s = time.monotonic(), _read_follower_cpu_s(network)
     wait_until(
         lambda: _fetch_books_height(network) >= network.status(network.members[0])["height"] - 2,
         "the books service did not catch up",
         600,
+        interval_s=0.05,
     )
     payments = _count_indexed_payments(network) - initial_payments
     per_s = payments / (time.monotonic() - started_at)

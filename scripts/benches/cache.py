@@ -34,10 +34,10 @@ from benches.busy_books import (
 from benches.http_load import HttpLoad
 from benches.measurement import alternate
 from benches.runner import BenchParser, Result, build_run_table, run_and_report
+from localnet.errors import ScriptError
 from localnet.network import (
     BOOKS,
     LocalNetwork,
-    ScriptError,
     find_free_ports,
     get_first_port,
     tallystick_command,

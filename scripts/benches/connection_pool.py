@@ -16,7 +16,8 @@ from urllib.parse import urlsplit
 import msgspec
 
 from localnet.bulk_client import FINAL, Reply, TransactionStatus
-from localnet.network import LocalNetwork, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import LocalNetwork
 from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
 
 CONNECTING_MAX = 16

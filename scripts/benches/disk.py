@@ -20,7 +20,8 @@ from rich.table import Table
 
 from benches.measurement import run_load, run_network
 from benches.runner import BenchParser, Result, run_and_report
-from localnet.network import BOOKS, LocalNetwork, wait_until
+from localnet.network import BOOKS, LocalNetwork
+from localnet.waiting import wait_until
 
 YEAR_S: Final = 365 * 86_400
 SERVICES: Final = ("node", "books")

@@ -51,7 +51,7 @@ from benches.payment_hubs import INSTANT, PaymentHubs, generate_new_payments, op
 from benches.runner import BenchParser, build_run_table, log_progress, run_and_report
 from benches.screened_network import BANKS
 from benches.settlement import SINGLE_CONNECTIONS, throughput
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 from localnet.process_usage import read_memory_mb
 from localnet.production import OPERATORS
 from servers.collector import run_collector

@@ -28,7 +28,8 @@ from localnet.backdated_network import (
     sign_transfer,
     write_history,
 )
-from localnet.network import LocalNetwork, ScriptError, tallystick_command
+from localnet.errors import ScriptError
+from localnet.network import LocalNetwork, tallystick_command
 from tallystick.common.clock import unix_ms
 from tallystick.common.time_units import DAY_MS
 from tallystick.node.maintenance.export.tables import utc_date

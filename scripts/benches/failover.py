@@ -24,10 +24,10 @@ from rich.table import Table
 
 from benches.runner import BenchParser, Result, log_progress, run_and_report
 from chaos import format_problems
+from localnet.errors import ScriptError
 from localnet.https_hub import Event
 from localnet.hub_messages import Order
 from localnet.hub_traffic import run_hubs
-from localnet.network import ScriptError
 from localnet.production import PRUNING_VALIDITY_S
 from localnet.production_instances import LEASES, RedundantBank
 

@@ -26,15 +26,9 @@ from benches.measurement import (
     run_network,
 )
 from benches.runner import BenchParser, run_and_report
-from localnet.network import (
-    BOOKS,
-    BUSY_S,
-    LocalNetwork,
-    ScriptError,
-    find_free_ports,
-    tallystick_command,
-    wait_until,
-)
+from localnet.errors import ScriptError
+from localnet.network import BOOKS, LocalNetwork, find_free_ports, tallystick_command
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.cli.bootstrap.network_init import BANK_BOOKS, NetworkPlan, create_network
 from tallystick.common.clock import unix_ms
 
@@ -91,7 +85,8 @@ def wait_for_books(folder: Path) -> None:
     wait_until(
         lambda: unix_ms() - read_lag_ms(folder) >= start_ms,
         f"the books in {folder} did not catch up",
-        5 * BUSY_S,
+        5 * TIMEOUT_S,
+        interval_s=0.05,
     )
 
 

@@ -18,8 +18,10 @@ from rich.table import Table
 from benches.measurement import run_network
 from benches.runner import BenchParser, Result, build_figure_table, log_progress, run_and_report
 from localnet.bulk_client import NodeClient, submit_until_final
-from localnet.network import LocalNetwork, ScriptError, wait_until
+from localnet.errors import ScriptError
+from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
+from localnet.waiting import wait_until
 from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import genesis_hash

@@ -33,8 +33,10 @@ from rich.table import Table
 from benches.iso20022 import generate_orders_xml
 from benches.measurement import run_network
 from benches.runner import BenchParser, Result, build_run_table, log_progress, run_and_report
+from localnet.errors import ScriptError
 from localnet.gateway import LocalGateway, open_root_wallet
-from localnet.network import LocalNetwork, ScriptError, wait_until
+from localnet.network import LocalNetwork
+from localnet.waiting import wait_until
 from tallystick.common.errors import require_present
 
 TIMEOUT_S = 900.0
@@ -167,7 +169,9 @@ def collect_files(folder: Path, count: int, is_wanted: Callable[[bytes], bool]) 
         results.extend(map(is_wanted, take_files(folder)))
         return sum(results) >= count
 
-    wait_until(has_all, f"not all {count} payments were reported in {folder}", TIMEOUT_S)
+    wait_until(
+        has_all, f"not all {count} payments were reported in {folder}", TIMEOUT_S, interval_s=0.05
+    )
 
 
 def take_files(folder: Path) -> Iterator[bytes]:

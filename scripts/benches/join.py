@@ -24,7 +24,8 @@ from benches.measurement import (
     run_network,
 )
 from benches.runner import BenchParser, Result, build_run_table, log_progress, run_and_report
-from localnet.network import OBSERVER, LocalNetwork, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import OBSERVER, LocalNetwork
 
 BATCH_SIZE = 100
 STARTUP_S = 3.0

@@ -32,7 +32,8 @@ from localnet.bulk_client import (
     TransactionFactory,
     open_funded_accounts,
 )
-from localnet.network import LocalNetwork, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import LocalNetwork
 from tallystick.network.proofs.receipts import BUNDLE, build_receipt
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.ids import AccountId

@@ -18,7 +18,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-from localnet.network import BOOKS, LocalNetwork, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import BOOKS, LocalNetwork
 from tallystick.common.errors import require_present
 
 SCRIPTS = Path(__file__).resolve().parent.parent

@@ -17,8 +17,8 @@ import aiohttp
 
 from benches.http_load import HttpConnection
 from benches.iso import build_transfer_xml, is_settled, take_files
+from localnet.errors import ScriptError
 from localnet.gateway import hand_in
-from localnet.network import ScriptError
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.server.bounds import IDLE_CONNECTION_S, REQUESTS_PER_PRINCIPAL_MAX
 

@@ -17,7 +17,8 @@ from rich.console import Group
 
 from benches.runner import BenchParser, Result, build_run_table, run_and_report
 from localnet.certified_month import generate_month
-from localnet.network import ScriptError, query_tallystick
+from localnet.errors import ScriptError
+from localnet.network import query_tallystick
 
 VERIFY, ONE_WORKER, TWO_WORKERS = "ledger verify", "replay, 1 worker", "replay, 2 workers"
 COMMANDS = {

@@ -15,7 +15,7 @@ from typing import Any
 from rich.console import Console, RenderableType
 from rich.table import Table
 
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 
 Result = dict[str, Any]
 """A benchmark's figures, as `--json` writes them."""

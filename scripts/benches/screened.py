@@ -23,13 +23,15 @@ from benches.measurement import run_concurrently
 from benches.runner import BenchParser, build_run_table, run_and_report
 from benches.screened_network import BANKS, LIST_FILE, BenchBank
 from localnet.bulk_client import open_funded_accounts
-from localnet.network import BUSY_S, LocalNetwork, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner, Settled, Timeouts, Wallet
 from tallystick.network.wire.ids import AccountId
 
 MODES = ("screened", "unscreened")
 """The modes of `BANKS`, in their order."""
-TIMEOUTS = Timeouts(connect_s=30, answer_s=30, unreachable_s=BUSY_S)
+TIMEOUTS = Timeouts(connect_s=30, answer_s=30, unreachable_s=TIMEOUT_S)
 """All wallets connect at the same time from one process, which can exceed the default timeouts."""
 
 

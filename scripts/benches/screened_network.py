@@ -13,16 +13,10 @@ from benches.measurement import run_network
 from benches.runner import Result
 from benches.screening import generate_names
 from localnet import process_usage
+from localnet.errors import ScriptError
 from localnet.gateway import LocalGateway
-from localnet.network import (
-    BUSY_S,
-    LocalNetwork,
-    ScriptError,
-    find_free_ports,
-    run_tallystick,
-    tallystick_command,
-    wait_until,
-)
+from localnet.network import LocalNetwork, find_free_ports, run_tallystick, tallystick_command
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.cli.bootstrap.network_init import BANK_BOOKS, NetworkPlan, create_network
 from tallystick.common.clock import unix_ms
 from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
@@ -112,7 +106,7 @@ class BenchBank:
 
     def run_command(self, *args: str) -> None:
         """Run a command as the bank, once its books service has indexed what the command needs."""
-        deadline_s = time.monotonic() + BUSY_S
+        deadline_s = time.monotonic() + TIMEOUT_S
         while True:
             try:
                 run_tallystick(self.gateway.network.folder, *args, "--as", self.gateway.bank)
@@ -152,7 +146,7 @@ def wait_for_fraud_service(network: LocalNetwork, port: int) -> None:
             return bool(float(rest.split()[0]) >= height)
         return False
 
-    wait_until(is_ready, f"the fraud service on port {port} is not ready", BUSY_S)
+    wait_until(is_ready, f"the fraud service on port {port} is not ready")
 
 
 def read_cpu_s(pids: Mapping[str, int]) -> dict[str, float]:

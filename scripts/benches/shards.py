@@ -24,7 +24,7 @@ from sqlalchemy import Connection, inspect
 
 from benches.crafted_ledger import finalize_block
 from benches.runner import BenchParser, Result, run_and_report
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse
 from tallystick.network.proofs.quorum_certificates import CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Status

@@ -20,8 +20,9 @@ from rich.table import Table
 
 from benches.iso import measure_file, run_gateways
 from benches.runner import BenchParser, run_and_report
+from localnet.errors import ScriptError
 from localnet.gateway import LocalGateway, open_root_wallet
-from localnet.network import LocalNetwork, ScriptError
+from localnet.network import LocalNetwork
 from servers.softhsm import SoftHsm
 from tallystick import LocalSigner, open_signer
 from tallystick.common.key_source import ExternalKey

@@ -17,7 +17,8 @@ from typing import Any
 from benches.measurement import run_concurrently, run_network
 from benches.runner import BenchParser, Result, build_run_table, run_and_report
 from localnet.bulk_client import load_root_wallet
-from localnet.network import LocalNetwork, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import LocalNetwork
 from tallystick import Settled, Wallet
 from tallystick.network.wire.ids import PaymentId
 from tallystick.wallet.core import tx_builder

@@ -12,7 +12,8 @@ from pathlib import Path
 from demos.network import Demo
 from demos.terminal import FAILURE
 from localnet.certified_month import generate_month
-from localnet.network import OBSERVER, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import OBSERVER
 from localnet.ray_cluster import ray_cluster, replay_killing_a_worker
 from tallystick.contracts.protocol_levels import NEWEST
 

@@ -11,11 +11,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+from localnet.errors import ScriptError
 from localnet.network import (
     BOOKS,
     ChildProcess,
     LocalNetwork,
-    ScriptError,
     find_free_ports,
     get_first_port,
     tallystick_command,

@@ -13,16 +13,15 @@ from lxml import etree
 from demos.display import DemoConsole
 from demos.iso_day import BICS, DayGenerator, DemoPaymentOrder
 from demos.terminal import ANY_EXIT, Terminal
+from localnet.errors import ScriptError
 from localnet.network import (
     BOOKS,
-    BUSY_S,
     LocalNetwork,
-    ScriptError,
     find_free_ports,
     run_tallystick,
     tallystick_command,
-    wait_until,
 )
+from localnet.waiting import wait_until
 from tallystick.cli.sandbox.founding import format_toml
 
 BIC_BY_BANK: Final = dict(zip(("bank-a", "bank-b", "bank-c", "bank-d"), BICS, strict=True))
@@ -78,7 +77,6 @@ class DemoBank(Terminal):
         wait_until(
             lambda: run_tallystick(self.folder, *dry_run, exit_codes=ANY_EXIT).returncode == 0,
             f"{self.name}'s books service does not know the accounts in payees.csv",
-            BUSY_S,
         )
         self.execute(command)
 
@@ -100,11 +98,10 @@ class DemoBank(Terminal):
     def wait_until_protected(self) -> None:
         """Wait until the service reaches every validator and `compliance check` finds no error."""
         log = self.folder / "fraud.log"
-        wait_until(lambda: "directory screened" in log.read_text(), f"see {log}", BUSY_S)
+        wait_until(lambda: "directory screened" in log.read_text(), f"see {log}")
         wait_until(
             lambda: "ok      service" in self.execute("compliance check", ANY_EXIT),
             f"the fraud service does not reach every validator; see {log}",
-            BUSY_S,
         )
         self.run("compliance check")
 
@@ -122,7 +119,7 @@ class DemoBank(Terminal):
                 f"{hit['case']} {hit['id'][:12]}" for hit in hits if hit["screened_name"] == name
             ]
 
-        return wait_until(find_hits, f"{self.name} has no hit on {name}", BUSY_S)[0]
+        return wait_until(find_hits, f"{self.name} has no hit on {name}")[0]
 
     def count_paused(self) -> int:
         """Return how many pending payments the fraud service has paused."""
@@ -153,7 +150,7 @@ class DemoBank(Terminal):
         """Trust another bank's gateway descriptor, and start the gateway."""
         self.execute(f"iso trust ../{partner.name}/hub-card.json --config iso.toml")
         self.launch("iso", "iso.toml")
-        wait_until((self.folder / "messages/in").is_dir, f"see {self.folder / 'iso.log'}", BUSY_S)
+        wait_until((self.folder / "messages/in").is_dir, f"see {self.folder / 'iso.log'}")
 
     def submit_file(self, name: str, text: str) -> None:
         """Submit a file as a payment hub would: write it under a temporary name, then rename it."""
@@ -182,7 +179,7 @@ class DemoBank(Terminal):
             return condition()
 
         log = self.folder / "iso.log"
-        wait_until(collect, f"{self.name} is still waiting for {description}; see {log}", BUSY_S)
+        wait_until(collect, f"{self.name} is still waiting for {description}; see {log}")
 
 
 def iter_final_statuses(content: bytes) -> Iterator[tuple[str, str]]:

@@ -16,8 +16,9 @@ import demos.day
 from demos.expected_balances import Row
 from demos.network import require_settled
 from localnet.bulk_client import NodeClient, find_highest_tier_limits, load_root_wallet
+from localnet.errors import ScriptError
 from localnet.hub_messages import format_amount
-from localnet.network import BOOKS, LocalNetwork, ScriptError
+from localnet.network import BOOKS, LocalNetwork
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import require_present
 from tallystick.network.proofs.json_format import receipt_to_bytes

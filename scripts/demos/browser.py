@@ -7,7 +7,8 @@ import urllib.request
 from html import unescape
 from typing import Any
 
-from localnet.network import BOOKS, BUSY_S, LocalNetwork, wait_until
+from localnet.network import BOOKS, LocalNetwork
+from localnet.waiting import wait_until
 from tallystick.network.transport.https_client import pinned_tls_context
 
 
@@ -27,7 +28,7 @@ class Browser:
         """Wait until the books service has indexed every block that any validator currently has."""
         height = max(status["height"] for status in self._network.fetch_statuses())
         timeout_message = f"the books service did not reach block {height}"
-        wait_until(lambda: self.get_json("/v1/status")["height"] >= height, timeout_message, BUSY_S)
+        wait_until(lambda: self.get_json("/v1/status")["height"] >= height, timeout_message)
 
     def get_page(self, path: str) -> str:
         """Return a page's HTML."""

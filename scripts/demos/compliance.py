@@ -26,7 +26,8 @@ from demos.network import (
     wait_until_final,
 )
 from demos.terminal import ANY_EXIT, PASSWORD
-from localnet.network import BUSY_S, ScriptError, wait_until
+from localnet.errors import ScriptError
+from localnet.waiting import wait_until
 from tallystick import BlockingWallet, Deal, Interim, LocalSigner, Rejected
 
 POLICY: Final = """\
@@ -270,7 +271,7 @@ class ComplianceDemo(Demo):
         kinds = {type(outcome) for _, outcome in pending.values()}
         self.expect(kinds, {Interim}, f"pending: {', '.join(pending)}")
         bank.publish_list([SMELTER, SUPPLIER])
-        wait_until(lambda: bank.count_paused() >= len(pending), "nothing was paused", BUSY_S)
+        wait_until(lambda: bank.count_paused() >= len(pending), "nothing was paused")
         self.console.print_line("The hit has paused the payments. Everyone tries to complete them:")
         attempts = {
             "the bank releases the held payment": root.release(held.reference),

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from localnet.network import BUSY_S, LocalNetwork
+from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.proofs.receipts import Receipt
 from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.transactions.codec import body_id
@@ -17,7 +18,7 @@ def find_missing_receipts(network: LocalNetwork, receipts: Sequence[Receipt]) ->
     heights = {receipt.block.header.height for receipt in receipts}
 
     def fetch_entries(name: str) -> set[tuple[str, str]]:
-        responses = [network.get(name, f"/v1/blocks/{height}", BUSY_S) for height in heights]
+        responses = [network.get(name, f"/v1/blocks/{height}", TIMEOUT_S) for height in heights]
         blocks = [json.loads(body) for status, body in responses if status == 200]
         return {(block["link"], body) for block in blocks for body in block["body_ids"]}
 
@@ -52,4 +53,4 @@ def destroy_disk(network: LocalNetwork, name: str) -> None:
 
 def wait_until_listening(network: LocalNetwork, name: str) -> None:
     """Wait until a node responds. Without a quorum, it does not become ready."""
-    network.running[name].wait_ready(lambda: network.get(name, "/v1/status"), BUSY_S)
+    network.running[name].wait_ready(lambda: network.get(name, "/v1/status"), TIMEOUT_S)

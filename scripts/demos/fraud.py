@@ -27,8 +27,10 @@ from localnet.backdated_network import (
     write_history,
 )
 from localnet.bulk_client import NodeClient, TransactionFactory, submit_until_final
+from localnet.errors import ScriptError
 from localnet.fraud_network import FRAUD, ScoredNetwork
-from localnet.network import BOOKS, BUSY_S, ScriptError, wait_until
+from localnet.network import BOOKS
+from localnet.waiting import wait_until
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.services.fraud.synthetic.population import PaymentAttempt
@@ -157,7 +159,7 @@ class FraudDemo(Demo):
                 (extract_texts(row, "li") for row in rows if f"/waiting/{held[0]}" in row), []
             )
 
-        reasons = wait_until(read_reasons, "the officer's page shows no reasons", BUSY_S)
+        reasons = wait_until(read_reasons, "the officer's page shows no reasons")
         self.summary["reasons on the page"] = len(reasons)
         self.console.print_line(
             f"{self.network.get_endpoint(BOOKS)[0]}/compliance explains the first:"
@@ -192,7 +194,7 @@ class FraudDemo(Demo):
         run, ben, blocked = self.terminal.run, self.accounts["ben"], self.accounts["blocked"]
         listing = f"fraud screening payments --bank {BANK}"
         (payment,) = wait_until(
-            lambda: self.terminal.query(listing)["payments"], "nothing was blocked", BUSY_S
+            lambda: self.terminal.query(listing)["payments"], "nothing was blocked"
         )
         seize = payment["command"].removeprefix("tallystick ")
         seize = seize.replace("BLOCKED_ACCOUNT", blocked).replace("REVIEWER", ben)
@@ -216,9 +218,7 @@ class FraudDemo(Demo):
         self.expect(self.pay("namesake", self.month.town.shops[0], 42_00), "held", "it is held")
         self.decide_hit("namesake", "clear_hit", "Born in 1994, not 1961.")
         expected = balance_minor - 42_00, reserved_minor
-        wait_until(
-            lambda: self.fetch_funds(account) == expected, "the payment did not settle", BUSY_S
-        )
+        wait_until(lambda: self.fetch_funds(account) == expected, "the payment did not settle")
         self.summary["cleared namesake"] = "settled"
         self.console.print_success("the held payment settles without being sent again")
 
@@ -252,9 +252,7 @@ class FraudDemo(Demo):
         self.pay("structuring", self.month.town.shops[0], 12_00)
         network.wait_until_scored()
         height = network.fetch_metrics(FRAUD)["tallystick_fraud_height"]
-        wait_until(
-            lambda: self.fetch_status()["height"] >= height, "the scores were not saved", BUSY_S
-        )
+        wait_until(lambda: self.fetch_status()["height"] >= height, "the scores were not saved")
         self.summary["scores replayed"] = self.terminal.run("fraud replay").split()[0]
         self.console.print_success("each payment gets its live score again, from that time's model")
 

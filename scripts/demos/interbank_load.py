@@ -6,7 +6,7 @@ from decimal import Decimal
 from typing import Final
 
 from demos.network import THREADS_MAX, require_settled
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import wait_until
 from tallystick import BlockingWallet, Settled
 
 AMOUNT_MINOR: Final = 3_21
@@ -46,7 +46,7 @@ class InterbankLoad:
                 payer.result()
             return all(len(payments) >= target for payments, target in targets)
 
-        wait_until(has_progressed, "payments stopped settling", BUSY_S)
+        wait_until(has_progressed, "payments stopped settling")
 
     def stop(self) -> list[Settled]:
         """Stop paying, and return all payments. Raise `ScriptError` if one did not settle."""

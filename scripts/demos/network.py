@@ -18,15 +18,10 @@ from typing import Any, ClassVar, TypeVar
 
 from demos.display import DemoConsole
 from demos.terminal import Terminal
+from localnet.errors import ScriptError
 from localnet.gateway import open_root_wallet
-from localnet.network import (
-    BOOKS,
-    BUSY_S,
-    OBSERVER,
-    LocalNetwork,
-    ScriptError,
-    stop_leftover_processes,
-)
+from localnet.network import BOOKS, OBSERVER, LocalNetwork, stop_leftover_processes
+from localnet.waiting import TIMEOUT_S
 from tallystick import BlockingWallet, Interim, Outcome, Rejected, Settled
 from tallystick.contracts.protocol_levels import NEWEST
 
@@ -206,7 +201,7 @@ def require_settled(outcome: Outcome) -> Settled:
 def wait_until_final(wallet: BlockingWallet, outcome: Outcome) -> Outcome:
     """Return `outcome` if it is final, and otherwise wait for the payment's final outcome."""
     if isinstance(outcome, Interim):
-        return wallet.wait_for_outcome(outcome, timeout_s=BUSY_S)
+        return wallet.wait_for_outcome(outcome, timeout_s=TIMEOUT_S)
     return outcome
 
 

@@ -26,10 +26,11 @@ from demos import (
 from demos.network import format_money, require_settled
 from localnet.consortium import Consortium
 from localnet.gateway import open_root_wallet
-from localnet.network import BOOKS, BUSY_S, wait_until
+from localnet.network import BOOKS
 from localnet.payment_hub import Booking, Report, RequestRefused
 from localnet.production import CENTRAL_BANK, OPENING_BALANCE, ProductionNetwork
 from localnet.production_bank import ProductionBank
+from localnet.waiting import wait_until
 from tallystick import BlockingWallet, BusinessDay
 from tallystick.common.clock import unix_ms
 from tallystick.common.time_units import DAY_MS
@@ -136,7 +137,7 @@ class ProductionDemo(production_day.ProductionDay):
                     raise
                 return []
 
-        return wait_until(request_statement, f"{bank.name} has no statement", BUSY_S)[0]
+        return wait_until(request_statement, f"{bank.name} has no statement")[0]
 
     def reconcile(self, bank: ProductionBank) -> None:
         hub, held_back_minor = bank.hub, self.held_back_minor[bank.name]
@@ -151,7 +152,7 @@ class ProductionDemo(production_day.ProductionDay):
             notified = [entry for file in hub.find_messages("booked") for entry in file.bookings]
             return notified if Counter(own_records) <= Counter(notified) else []
 
-        wait_until(list_notified, f"{bank.name} lacks a camt.054", BUSY_S)
+        wait_until(list_notified, f"{bank.name} lacks a camt.054")
         opening_minor = int(Decimal(OPENING_BALANCE) * 100)
         own_minor = opening_minor + sum(entry.amount_minor for entry in own_records)
         entries_minor = sum(entry.amount_minor for entry in statement.entries)
@@ -190,7 +191,7 @@ class ProductionDemo(production_day.ProductionDay):
             total_minor = sum(credit.amount_minor for credit in incoming)
             return incoming if total_minor + self.held_back_minor[bank.name] == paid_minor else []
 
-        return wait_until(list_credits, f"{bank.name} did not receive what was paid to it", BUSY_S)
+        return wait_until(list_credits, f"{bank.name} did not receive what was paid to it")
 
     def check_banks(self) -> None:
         self.console.begin_chapter("Back up and check both banks")

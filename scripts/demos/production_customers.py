@@ -1,7 +1,7 @@
 """The scene of the `production` demo in which monitoring tells the hub's customers apart."""
 
 from demos.production_day import ProductionDay
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import wait_until
 
 
 def open_structuring_case(demo: ProductionDay) -> None:
@@ -30,7 +30,7 @@ def open_structuring_case(demo: ProductionDay) -> None:
             if any("structuring" in count["title"] for count in case["counts"])
         }
 
-    cases = wait_until(list_cases, "bank-a has no structuring case", BUSY_S)
+    cases = wait_until(list_cases, "bank-a has no structuring case")
     claim = "one structuring case is open, about that customer"
     demo.expect(list(cases), [splitter.name], claim, "structuring")
     (alert,) = officer.fetch(f"/v1/cases/{cases[splitter.name]}")["alerts"]

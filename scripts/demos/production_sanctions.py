@@ -4,7 +4,7 @@ from typing import Any
 
 from demos.network import format_money
 from demos.production_day import ProductionDay
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import wait_until
 
 
 def block_incoming_payment(demo: ProductionDay) -> None:
@@ -26,8 +26,8 @@ def block_incoming_payment(demo: ProductionDay) -> None:
         restrictions = officer.fetch("/v1/restrictions")["restrictions"]
         return sum(int(restriction["amount_minor"]) for restriction in restrictions)
 
-    blocked_minor = wait_until(read_blocked_minor, "bank-b has blocked nothing", BUSY_S)
-    (hit,) = wait_until(list_hits, "bank-b has no hit", BUSY_S)
+    blocked_minor = wait_until(read_blocked_minor, "bank-b has blocked nothing")
+    (hit,) = wait_until(list_hits, "bank-b has no hit")
     officer.run("hits", "confirm", str(hit["case"]), hit["id"], "--reason", "The listed company.")
     claim = f"{officer.name} confirms the hit, and the amount stays blocked"
     demo.expect(f"{format_money(blocked_minor)} EUR", "4,820.00 EUR", claim, "blocked_incoming")

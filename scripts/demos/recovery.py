@@ -18,7 +18,8 @@ from demos.dropped_connection import dropping_connections
 from demos.interbank_load import InterbankLoad
 from demos.network import Demo
 from demos.plaintext_search import decrypt_backup, find_plaintext_values
-from localnet.network import BOOKS, BUSY_S, OBSERVER, wait_until
+from localnet.network import BOOKS, OBSERVER
+from localnet.waiting import wait_until
 from tallystick.consensus.accountability.double_sign_guard import generation_for_view
 from tallystick.network.proofs.json_format import absence_from_bytes
 from tallystick.network.proofs.receipts import Receipt
@@ -202,7 +203,6 @@ class RecoveryDemo(Demo):
         wait_until(
             lambda: any(is_from_new_generation(payments[-1].receipt) for payments in load.settled),
             "no payment settled after the recovery",
-            BUSY_S,
         )
         outage_s = self.summary["outage_s"] = round(time.monotonic() - lost_s, 1)
         self.console.print_success(
@@ -249,7 +249,6 @@ class RecoveryDemo(Demo):
         wait_until(
             lambda: self.network.status(BOOKS)["height"] >= height,
             f"the books service did not reach block {height}",
-            BUSY_S,
         )
         self.console.print_success("the books service followed the recovery without a restart")
 

@@ -19,7 +19,8 @@ from demos import totals
 from demos.backend import BANK, SERVICES, BackEnd
 from demos.network import Demo, format_money
 from localnet.load import BackgroundLoad
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, wait_until
+from localnet.network import BOOKS, OBSERVER, LocalNetwork
+from localnet.waiting import wait_until
 from servers.keycloak_login import sign_in
 from servers.server_folder import servers_root
 

@@ -18,7 +18,8 @@ from demos.bank_clients import BankWallets
 from demos.day import ASSETS
 from demos.expected_balances import ExpectedTotals, Row, compute_expected_totals, read_rows
 from demos.network import CENTRAL_BANK, Demo, format_money
-from localnet.network import BOOKS, OBSERVER, wait_until
+from localnet.network import BOOKS, OBSERVER
+from localnet.waiting import wait_until
 
 DAY_FILE = Path(__file__).with_name("day.csv")
 PAYMENTS_PER_S = 450

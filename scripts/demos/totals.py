@@ -12,7 +12,8 @@ from functools import partial
 from demos.backend import BackEnd
 from demos.cache_contents import read_cached_balances
 from localnet.bulk_client import NodeClient
-from localnet.network import BOOKS, OBSERVER, LocalNetwork, wait_until
+from localnet.network import BOOKS, OBSERVER, LocalNetwork
+from localnet.waiting import wait_until
 from servers.patroni import PatroniCluster
 from tallystick.server.ratelimit.redis_address import redis_address
 from tallystick.services.books.config import load_config

@@ -13,13 +13,14 @@ from tempfile import TemporaryDirectory
 
 from demos.network import CENTRAL_BANK, Demo
 from localnet.load import BackgroundLoad
-from localnet.network import BUSY_S, OBSERVER
+from localnet.network import OBSERVER
 from localnet.releases import (
     CURRENT_PYTHON,
     PREVIOUS_VERSION,
     MixedNetwork,
     unpack_previous_release,
 )
+from localnet.waiting import TIMEOUT_S
 from tallystick import __version__
 from tallystick.contracts.protocol_levels import NEWEST
 
@@ -64,7 +65,7 @@ class UpgradeDemo(Demo):
         )
         for name in (OBSERVER, *self.network.members):
             started_s = time.monotonic()
-            downtime_s = self.network.replace(name, CURRENT_PYTHON, BUSY_S)
+            downtime_s = self.network.replace(name, CURRENT_PYTHON, TIMEOUT_S)
             self.console.print_success(
                 f"{name:10} {PREVIOUS_VERSION} → {__version__}, down for {downtime_s:.1f} s; "
                 f"longest gap between payments {1000 * load.longest_gap_s(started_s):,.0f} ms"

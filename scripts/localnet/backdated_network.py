@@ -18,7 +18,8 @@ from secrets import token_bytes
 from typing import Final
 
 from localnet.bulk_client import TransactionFactory, load_root_signer
-from localnet.network import LocalNetwork, ScriptError, find_free_ports
+from localnet.errors import ScriptError
+from localnet.network import LocalNetwork, find_free_ports
 from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import invariant, require_present

@@ -17,7 +17,8 @@ from typing import Any, Self
 import aiohttp
 import msgspec
 
-from localnet.network import LocalNetwork, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import LocalNetwork
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import BUNDLE, Outcome
 from tallystick.network.wire.digest import ZERO

@@ -19,15 +19,14 @@ from typing import Any
 
 from localnet.network import (
     BOOKS,
-    BUSY_S,
     OBSERVER,
     LocalNetwork,
     find_free_ports,
     run_tallystick,
     wait_for_same_state,
-    wait_until,
 )
 from localnet.releases import release_command
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.cli.sandbox import founding
 
 HOST = founding.HOST
@@ -290,7 +289,7 @@ class Consortium:
 
     def wait_for_same_state(self) -> dict[str, str]:
         """Wait until all nodes have the same state root, and return the roots by party."""
-        return wait_for_same_state(self.node_owners, BUSY_S)
+        return wait_for_same_state(self.node_owners, TIMEOUT_S)
 
     def stop(self) -> None:
         """Stop every party's processes."""

@@ -12,8 +12,8 @@ from localnet.network import (
     find_free_ports,
     http_get,
     tallystick_command,
-    wait_until,
 )
+from localnet.waiting import wait_until
 
 FRAUD: Final = "fraud"
 

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple
 from lxml import etree
 
 from localnet.consortium import HOST
-from localnet.network import BOOKS, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import BOOKS
 from localnet.payment_hub import Message
 from localnet.production_bank import ProductionBank
 from tallystick.cli.bank.layout import HUB_TOKEN

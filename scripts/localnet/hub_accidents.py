@@ -12,8 +12,10 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from localnet.consortium import Party
+from localnet.errors import ScriptError
 from localnet.hub_traffic import HubTraffic
-from localnet.network import BOOKS, BUSY_S, ScriptError, wait_until
+from localnet.network import BOOKS
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 
 TRAFFIC_WITHOUT_BOOKS_S: Final = 20.0
@@ -60,7 +62,7 @@ def open_gap(traffic: HubTraffic) -> Iterator[None]:
         traffic.records.overdue |= {
             order.uetr for order in traffic.list_unfinished([*traffic.sent_s])
         }
-        network.consortium.wait_until_pruned(height, 5 * network.validity_s + BUSY_S)
+        network.consortium.wait_until_pruned(height, 5 * network.validity_s + TIMEOUT_S)
         traffic.resend(bank.bic, since_s)
 
     def has_gaps() -> bool:
@@ -68,11 +70,11 @@ def open_gap(traffic: HubTraffic) -> Iterator[None]:
         return bool(bank.party.status(BOOKS).get("gaps"))
 
     bank.wait_until_ready()
-    wait_until(has_gaps, "the books have no gap", BUSY_S)
+    wait_until(has_gaps, "the books have no gap")
     traffic.resend(bank.bic, since_s)
     for party in network.consortium.node_owners.values():
         _restore_archive(party)
-    wait_until(lambda: not has_gaps(), "the gap remains", 3 * BUSY_S)
+    wait_until(lambda: not has_gaps(), "the gap remains", 3 * TIMEOUT_S)
     network.consortium.start_pruning()
 
 

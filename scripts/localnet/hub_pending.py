@@ -11,7 +11,7 @@ from localnet.https_hub import Event
 from localnet.hub_audit import PAYMENT
 from localnet.hub_messages import Order
 from localnet.hub_traffic import HubTraffic
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id
 from tallystick.wallet.core.outcomes import Interim, Settled
 from tallystick.wallet.errors import NotFound, WalletError
@@ -102,4 +102,4 @@ def poll_wallets(condition: Callable[[], bool], timeout_message: str) -> None:
             print(f"  waiting: {error.message}", flush=True)
             return False
 
-    wait_until(check, timeout_message, 2 * BUSY_S)
+    wait_until(check, timeout_message, 2 * TIMEOUT_S)

@@ -12,11 +12,11 @@ from dataclasses import dataclass, field, replace
 from itertools import count
 from typing import Any, Final
 
+from localnet.errors import ScriptError
 from localnet.hub_audit import ACCEPTED, PAYMENT
 from localnet.hub_messages import Customer, Order, format_amount, generate_customer
 from localnet.hub_pending import LARGE_MINOR, poll_wallets
 from localnet.hub_traffic import AMOUNT_MINOR_MAX, HubTraffic
-from localnet.network import ScriptError
 from localnet.production_instances import RedundantBank
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.wallet.client import Wallet

@@ -20,11 +20,12 @@ from typing import Final, NamedTuple
 
 from localnet import hub_audit, hub_messages
 from localnet.consortium import Consortium
+from localnet.errors import ScriptError
 from localnet.https_hub import Event, HttpsHub
 from localnet.hub_audit import PAYMENT, RETURN, HubRecords, Transfer, audit
 from localnet.hub_messages import Customer, Order
-from localnet.network import BUSY_S, ScriptError
 from localnet.production import OPENING_BALANCE, ProductionNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 
 MIX: Final = (
@@ -148,7 +149,7 @@ class HubTraffic:
             group = [item for item in due if item.kind in kinds]
             for start in range(0, len(group), RESENDS_MAX):
                 batch = group[start : start + RESENDS_MAX]
-                list(self._pool.map(send_again, batch, timeout=3 * BUSY_S))
+                list(self._pool.map(send_again, batch, timeout=3 * TIMEOUT_S))
 
     def finish(self, review: Callable[[], object] = lambda: None) -> list[str]:
         """Stop sending, and return the discrepancies that remain once nothing changes any more.
@@ -165,7 +166,7 @@ class HubTraffic:
             )
             if (state := (len(self.records.events), len(problems))) != previous:
                 previous, changed_s = state, time.monotonic()
-            elif not problems or time.monotonic() > changed_s + BUSY_S:
+            elif not problems or time.monotonic() > changed_s + TIMEOUT_S:
                 return problems
 
     def count_tasks(self) -> int:
@@ -209,7 +210,7 @@ class HubTraffic:
                 self.hubs[bank_b.bic].submit(request)
         bics = {bank.settlement_account: bank.bic for bank in banks}
         path = self.network.bank_a.books_config.with_name("books.sqlite")
-        with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=BUSY_S)) as books:
+        with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=TIMEOUT_S)) as books:
             rows = books.execute(_PAYMENTS, list(bics)).fetchall()
         ledger = []
         for id_, payer, payee, amount_minor in rows:

@@ -13,17 +13,18 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from statistics import mode
 from tempfile import TemporaryFile
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 from urllib.parse import urlsplit
 
+from localnet.errors import ScriptError
 from localnet.process_usage import read_cpu_s, read_memory_mb
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
@@ -31,16 +32,10 @@ OBSERVER = "regulator"
 BOOKS = "books"
 FIRST_PORT = "TALLYSTICK_FIRST_PORT"
 """The environment variable that sets the port at which `find_free_ports` starts searching."""
-START_S = 60.0
-COMMAND_TIMEOUT_S = 1_800
-BUSY_S = 120.0
-"""How long a process may take to respond or catch up on a busy machine."""
-
-T = TypeVar("T")
-
-
-class ScriptError(Exception):
-    """An operational failure in a script. The message says what went wrong and where to look."""
+COMMAND_TIMEOUT_S = 15 * TIMEOUT_S
+BUSY_S = TIMEOUT_S
+KILL_AFTER_S = 20.0
+"""How long a process may drain when its whole network stops. Nothing fails if it is killed."""
 
 
 @dataclass(slots=True)
@@ -97,31 +92,32 @@ class ChildProcess:
             raise ScriptError(f"{self.name} did not start:\n{tail_log(self.log)}")
 
     def wait_ready(
-        self, probe: Callable[[], tuple[int, bytes]], timeout_s: float, interval_s: float = 0.05
+        self,
+        probe: Callable[[], tuple[int, bytes]],
+        timeout_s: float = TIMEOUT_S,
+        interval_s: float = 0.05,
     ) -> None:
         """Poll until `probe`, which returns an HTTP status and body, returns status 200. Raise
         `ScriptError` with the tail of the log if the process exits or times out.
         """
-        deadline = time.monotonic() + timeout_s
-        last_response = "no response"
-        while time.monotonic() < deadline:
+        last_body = b"no response"
+
+        def is_ready() -> bool:
+            nonlocal last_body
             if not self.is_running:
                 raise ScriptError(
                     f"{self.name} exited with status {self.process.returncode}:\n{tail_log(self.log)}"
                 )
-            try:
-                code, body = probe()
-                if code == 200:
-                    return
-                last_response = body.decode(errors="replace")[:300]
-            except OSError as error:
-                last_response = str(error)
-            time.sleep(interval_s)
-        raise ScriptError(
-            f"{self.name} is not ready after {timeout_s:.0f} s ({last_response}):\n{tail_log(self.log)}"
-        )
+            code, last_body = probe()
+            return code == 200
 
-    def stop(self, number: signal.Signals = signal.SIGTERM, timeout_s: float = 30.0) -> int:
+        def describe_problem() -> str:
+            response = last_body.decode(errors="replace")[:300]
+            return f"{self.name} is not ready ({response}):\n{tail_log(self.log)}"
+
+        wait_until(is_ready, describe_problem, timeout_s, ignoring=OSError, interval_s=interval_s)
+
+    def stop(self, number: signal.Signals = signal.SIGTERM, timeout_s: float = TIMEOUT_S) -> int:
         """Send a signal unless the process has exited, and return its exit status. Raise
         `subprocess.TimeoutExpired` if it does not exit in time.
         """
@@ -283,7 +279,7 @@ class LocalNetwork:
         role = {OBSERVER: "observer", BOOKS: "books"}.get(name)
         return tallystick_command(role) if role else [sys.executable, "-m", "tallystick.node"]
 
-    def start_all(self, observer: bool = True, timeout_s: float = 120.0) -> None:
+    def start_all(self, observer: bool = True, timeout_s: float = TIMEOUT_S) -> None:
         """Start every validator and, optionally, the observer, and wait until all are ready."""
         names = [*self.members, OBSERVER] if observer else self.members
         for name in names:
@@ -312,7 +308,6 @@ class LocalNetwork:
         wait_until(
             lambda: min(self._fetch_levels()) >= level,
             f"not all validators reached protocol level {level}",
-            BUSY_S,
         )
 
     def wait_for_books(self) -> None:
@@ -322,26 +317,25 @@ class LocalNetwork:
         wait_until(
             lambda: self.status(BOOKS)["height"] >= height,
             f"the books service did not reach block {height}",
-            BUSY_S,
         )
 
     def _fetch_levels(self) -> list[int]:
         return [int(status["level"]) for status in self.fetch_statuses()]
 
     def fetch_statuses(self) -> list[dict[str, Any]]:
-        """Return the status of each running validator, waiting up to `BUSY_S` for each."""
+        """Return the status of each running validator, waiting up to `TIMEOUT_S` for each."""
         return [self.status(name) for name in self.members if name in self.running]
 
     def kill(self, name: str) -> None:
         """Kill a process with SIGKILL to simulate a power failure."""
         self.signal(name, signal.SIGKILL)
 
-    def signal(self, name: str, number: signal.Signals, timeout_s: float = 20.0) -> int:
+    def signal(self, name: str, number: signal.Signals, timeout_s: float = TIMEOUT_S) -> int:
         """Send a signal to a child process, wait for it to exit, and return its exit status."""
         self.running[name].process.send_signal(number)
         return self._wait_for_exit(name, timeout_s)
 
-    def _wait_for_exit(self, name: str, timeout_s: float = 20.0) -> int:
+    def _wait_for_exit(self, name: str, timeout_s: float) -> int:
         """Wait for a process to exit, killing it on timeout, and return its exit status."""
         child = self.running.pop(name)
         try:
@@ -360,13 +354,13 @@ class LocalNetwork:
             if child.is_running:
                 child.process.terminate()
         for name in list(self.running):
-            self._wait_for_exit(name)
+            self._wait_for_exit(name, KILL_AFTER_S)
 
     def write_pids(self) -> None:
         pids = "".join(f"{child.pid}\n" for child in self.running.values())
         (self.folder / "pids").write_text(pids)
 
-    def get(self, name: str, path: str, timeout_s: float = BUSY_S) -> tuple[int, bytes]:
+    def get(self, name: str, path: str, timeout_s: float = TIMEOUT_S) -> tuple[int, bytes]:
         """GET `path` with the regulator's token, and return the status and body. Raise `OSError` if
         the node is unreachable.
         """
@@ -379,7 +373,7 @@ class LocalNetwork:
             "GET", path
         )
 
-    def status(self, name: str, timeout_s: float = BUSY_S) -> dict[str, Any]:
+    def status(self, name: str, timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
         """Return a node's `/v1/status`. Raise `ScriptError` with the response body if the request
         fails.
         """
@@ -396,7 +390,7 @@ class LocalNetwork:
         lines = [line for line in body.decode().splitlines() if line and not line.startswith("#")]
         return {key: float(value) for key, _, value in (line.rpartition(" ") for line in lines)}
 
-    def wait_ready(self, name: str, timeout_s: float = 120.0) -> None:
+    def wait_ready(self, name: str, timeout_s: float = TIMEOUT_S) -> None:
         """Wait until `/readyz` succeeds. Raise `ScriptError` with the tail of the log if the
         process exits or times out.
         """
@@ -420,7 +414,9 @@ class LocalNetwork:
         """Return a process's memory use in MB. See `ChildProcess.memory_mb`."""
         return self.running[name].memory_mb(kind)
 
-    def wait_for_same_state(self, names: Iterable[str], timeout_s: float = 120.0) -> dict[str, str]:
+    def wait_for_same_state(
+        self, names: Iterable[str], timeout_s: float = TIMEOUT_S
+    ) -> dict[str, str]:
         """Wait until all nodes in `names` have the same state root. Return the hex roots by node
         name.
         """
@@ -438,18 +434,6 @@ def wait_for_same_state(nodes: Mapping[str, LocalNetwork], timeout_s: float) -> 
         return {}
 
     return wait_until(fetch_equal_roots, f"{', '.join(nodes)} have different states", timeout_s)
-
-
-def wait_until(condition: Callable[[], T], timeout_message: str, seconds: float = START_S) -> T:
-    """Poll until `condition` returns a true value, and return it. After `seconds`, raise
-    `ScriptError` with the message `timeout_message`.
-    """
-    deadline = time.monotonic() + seconds
-    while not (value := condition()):
-        if time.monotonic() > deadline:
-            raise ScriptError(f"timed out after {seconds:.0f} seconds: {timeout_message}")
-        time.sleep(0.05)
-    return value
 
 
 def tallystick_command(*arguments: str) -> list[str]:
@@ -534,7 +518,7 @@ def is_port_free(port: int) -> bool:
     return True
 
 
-def http_get(port: int, path: str, timeout_s: float = 5.0) -> tuple[int, bytes]:
+def http_get(port: int, path: str, timeout_s: float = TIMEOUT_S) -> tuple[int, bytes]:
     """Send a GET request without TLS to a loopback port, and return the status and the body."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=timeout_s)
     try:
@@ -547,7 +531,7 @@ def http_get(port: int, path: str, timeout_s: float = 5.0) -> tuple[int, bytes]:
         connection.close()
 
 
-def stop_leftover_processes(folder: Path, timeout_s: float = 10.0) -> None:
+def stop_leftover_processes(folder: Path, timeout_s: float = TIMEOUT_S) -> None:
     """Stop the processes that an earlier run left in `folder`. Only processes whose command line
     contains `folder` are signalled.
     """
@@ -558,12 +542,11 @@ def stop_leftover_processes(folder: Path, timeout_s: float = 10.0) -> None:
     matching_pids = [pid for pid in recorded_pids if str(folder) in read_command_line(pid)]
     for pid in matching_pids:
         os.kill(pid, signal.SIGTERM)
-    deadline = time.monotonic() + timeout_s
-    while (
-        any(str(folder) in read_command_line(pid) for pid in matching_pids)
-        and time.monotonic() < deadline
-    ):
-        time.sleep(0.05)
+    wait_until(
+        lambda: not any(str(folder) in read_command_line(pid) for pid in matching_pids),
+        f"the processes in {pids_path} are still running",
+        timeout_s,
+    )
     pids_path.unlink()
 
 

@@ -18,7 +18,8 @@ from localnet.bulk_client import (
     load_root_signer,
     submit_until_final,
 )
-from localnet.network import LocalNetwork, ScriptError
+from localnet.errors import ScriptError
+from localnet.network import LocalNetwork
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.keys.signers import LocalSigner

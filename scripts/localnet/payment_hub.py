@@ -15,9 +15,10 @@ from typing import Any, Final, NamedTuple, TypeVar
 from lxml import etree
 
 from localnet import hub_messages
+from localnet.errors import ScriptError
 from localnet.gateway import hand_in
 from localnet.hub_messages import NAMESPACE, RETURN, Customer, Order
-from localnet.network import BUSY_S, ScriptError, wait_until
+from localnet.waiting import wait_until
 from tallystick.hub import build_report_request
 
 T = TypeVar("T")
@@ -93,7 +94,7 @@ class Message:
 
 @dataclass(slots=True)
 class PaymentHub:
-    """One bank's hub. Each `wait_for` method raises `ScriptError` after `BUSY_S`."""
+    """One bank's hub. Each `wait_for` method raises `ScriptError` after `TIMEOUT_S`."""
 
     bic: str
     folder: Path
@@ -276,7 +277,7 @@ class PaymentHub:
             results.extend(filter(None, [find()]))
             return bool(results)
 
-        wait_until(is_found, f"{self.folder} lacks {description}", BUSY_S)
+        wait_until(is_found, f"{self.folder} lacks {description}")
         return results[0]
 
     def _get_date(self) -> date:

@@ -22,10 +22,12 @@ from tempfile import mkdtemp
 from typing import Final
 
 from localnet.consortium import Consortium, Party
-from localnet.network import BOOKS, BUSY_S, ScriptError, find_free_ports, get_first_port
+from localnet.errors import ScriptError
+from localnet.network import BOOKS, find_free_ports, get_first_port
 from localnet.production_bank import ProductionBank
 from localnet.production_instances import RedundantBank
 from localnet.root_key_safe import RootKeySafe
+from localnet.waiting import TIMEOUT_S
 from servers import patroni, postgres, softhsm
 from servers.server_folder import ServerDirectory, install_packages
 from tallystick.cli.sandbox.founding import ASSETS
@@ -150,7 +152,7 @@ class ProductionNetwork:
 
     def wait_until_pruned(self, height: int = 1) -> None:
         """Wait until no validator has block `height` any more."""
-        self.consortium.wait_until_pruned(height, 3 * self.validity_s + BUSY_S)
+        self.consortium.wait_until_pruned(height, 3 * self.validity_s + TIMEOUT_S)
 
     def stop(self) -> None:
         """Stop every process, and delete PostgreSQL's data."""

@@ -3,8 +3,8 @@
 from typing import Any
 
 from localnet.hub_messages import Order
-from localnet.network import BUSY_S, wait_until
 from localnet.production_bank import StaffMember
+from localnet.waiting import wait_until
 
 
 def find_approval(approver: StaffMember, order: Order) -> dict[str, Any]:
@@ -15,6 +15,6 @@ def find_approval(approver: StaffMember, order: Order) -> dict[str, Any]:
         return [approval for approval in approvals if approval["terms"].get("UETR") == order.uetr]
 
     matches: list[dict[str, Any]] = wait_until(
-        list_matches, f"payment {order.uetr} does not await approval", BUSY_S
+        list_matches, f"payment {order.uetr} does not await approval"
     )
     return matches[0]

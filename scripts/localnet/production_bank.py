@@ -13,12 +13,14 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from localnet.consortium import Party
+from localnet.errors import ScriptError
 from localnet.gateway import BICS
 from localnet.hub_messages import Customer, generate_customer
-from localnet.network import BOOKS, BUSY_S, ScriptError, http_get, wait_until
+from localnet.network import BOOKS, http_get
 from localnet.payment_hub import PaymentHub
 from localnet.releases import release_command
 from localnet.root_key_safe import RootKeySafe
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import BlockingWallet, LocalSigner
 from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
 from tallystick.cli.sandbox import founding
@@ -42,7 +44,7 @@ SERVICES: Final = "services"
 """The name of the `bank run` process."""
 SETUP_RUNS_MAX: Final = 10
 """An approval file can expire on a busy machine, and `bank setup` then writes another."""
-START_S_MAX: Final = 3 * BUSY_S
+START_S_MAX: Final = 3 * TIMEOUT_S
 """`bank run` starts three services in turn."""
 
 CHECK_RETRIES: Final = 2
@@ -103,7 +105,7 @@ class StaffMember:
         address = urlsplit(url)
         context = pinned_tls_context(certificate)
         client = HttpsClient(
-            address.hostname or "", address.port or 443, context, BUSY_S, self.token
+            address.hostname or "", address.port or 443, context, TIMEOUT_S, self.token
         )
         code, body = client.request("GET", path)
         if code != HTTPStatus.OK:
@@ -341,7 +343,7 @@ class ProductionBank:
         def has_indexed() -> bool:
             return bool(self.party.status(BOOKS)["height"] >= height)
 
-        wait_until(has_indexed, f"the books of {self.name} lack block {height}", BUSY_S)
+        wait_until(has_indexed, f"the books of {self.name} lack block {height}")
 
     def back_up(self) -> None:
         """Run `bank backup`, without which `bank check` reports an error."""

@@ -18,12 +18,8 @@ from pathlib import Path
 from typing import Final
 
 from localnet.consortium import HOST, Party
-from localnet.network import (
-    ChildProcess,
-    ScriptError,
-    find_free_ports,
-    read_command_line,
-)
+from localnet.errors import ScriptError
+from localnet.network import ChildProcess, find_free_ports, read_command_line
 from localnet.process_usage import list_children
 from localnet.production_bank import START_S_MAX, ProductionBank
 from localnet.releases import release_command

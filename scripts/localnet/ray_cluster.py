@@ -16,7 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from localnet.network import ScriptError, find_free_ports, tail_log, tallystick_command, wait_until
+from localnet.errors import ScriptError
+from localnet.network import find_free_ports, tail_log, tallystick_command
+from localnet.waiting import wait_until
 
 
 @dataclass(frozen=True, slots=True)

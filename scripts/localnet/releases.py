@@ -16,7 +16,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from localnet.network import OBSERVER, LocalNetwork, ScriptError, find_free_ports, run_tallystick
+from localnet.errors import ScriptError
+from localnet.network import OBSERVER, LocalNetwork, find_free_ports, run_tallystick
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 PREVIOUS_COMMIT = "f95818e"

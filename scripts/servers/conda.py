@@ -3,7 +3,7 @@
 import shutil
 from pathlib import Path
 
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 from servers.server_folder import lock_folder, run_program, servers_root
 
 

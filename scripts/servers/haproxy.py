@@ -11,7 +11,9 @@ import signal
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import ScriptError, tallystick_command, wait_until
+from localnet.errors import ScriptError
+from localnet.network import tallystick_command
+from localnet.waiting import wait_until
 from servers.server_folder import ServerDirectory, install_packages, run_program
 from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from servers.maven import download_artifact
 from servers.server_folder import (
     ServerDirectory,

@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from localnet.network import ScriptError, wait_until
+from localnet.errors import ScriptError
+from localnet.waiting import wait_until
 from servers.certificates import CertificateAuthority
 from servers.maven import download_artifact
 from servers.server_folder import (

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote, urlencode, urljoin
 
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 from servers.keycloak_realms import SignOn
 
 TOTP_STEP_S: Final = 30

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 from servers import certificates, nginx
 from servers.keycloak import KeycloakServer, start_server
 from servers.server_folder import ServerDirectory

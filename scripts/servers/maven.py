@@ -10,7 +10,7 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 from servers.server_folder import install_packages, lock_folder, run_program
 
 LOCK: Final = Path(__file__).with_name("maven.lock")

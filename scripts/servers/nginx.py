@@ -12,7 +12,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import ScriptError, is_port_free, tallystick_command, wait_until
+from localnet.errors import ScriptError
+from localnet.network import is_port_free, tallystick_command
+from localnet.waiting import wait_until
 from servers.server_folder import (
     ServerDirectory,
     install_packages,

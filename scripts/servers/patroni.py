@@ -19,7 +19,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from localnet.network import ScriptError, wait_until
+from localnet.errors import ScriptError
+from localnet.waiting import wait_until
 from servers import postgres
 from servers.patroni_settings import NAMESPACE, SCOPE, MachineLayout, Secrets, build_patroni_config
 from servers.postgres import USER, Cluster

@@ -14,7 +14,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from localnet.network import ScriptError, http_get, wait_until
+from localnet.errors import ScriptError
+from localnet.network import http_get
+from localnet.waiting import wait_until
 from servers.server_folder import ServerDirectory, install_packages
 from tallystick.cli.alerts.config_folder import (
     MonitoringOptions,

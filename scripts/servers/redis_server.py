@@ -10,7 +10,8 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-from localnet.network import ScriptError, wait_until
+from localnet.errors import ScriptError
+from localnet.waiting import wait_until
 from servers.server_folder import (
     ServerDirectory,
     install_packages,

@@ -19,7 +19,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from localnet.network import ScriptError, is_port_free, wait_until
+from localnet.errors import ScriptError
+from localnet.network import is_port_free
+from localnet.waiting import wait_until
 
 POLICY = Path("/usr/sbin/policy-rc.d")
 """Debian runs this script to decide whether a package may start its service."""

@@ -16,8 +16,8 @@ import pytest
 
 from localnet.hub_messages import Order, render_transfer
 from localnet.hub_traffic import run_hubs
-from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Message, PaymentHub
+from localnet.waiting import wait_until
 from tallystick import BlockingWallet
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.clock import unix_ms
@@ -65,7 +65,7 @@ def check_network_rules(network):
     priority = "<ChrgBr>", "<SttlmPrty>URGT</SttlmPrty><ChrgBr>"
     bank.hub.submit(render_transfer(urgent, today).replace(*priority))
     with bank.staff["ben"].open_wallet() as wallet:
-        wait_until(lambda: wallet.queue("USD").payments, "nothing is queued", BUSY_S)
+        wait_until(lambda: wallet.queue("USD").payments, "nothing is queued")
     orders = {"AM04 AB03": pay(bank, other, currency="USD")}
     assert bank.hub.recall(urgent) == "CNCL"
     signer = WalletOptions(party.folder, party.name).load_signer()

@@ -15,7 +15,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from servers.conda import install_conda_packages
 from servers.server_folder import ServerDirectory
 from tallystick.testing import free_base_port

@@ -21,7 +21,8 @@ import pkcs11
 import pytest
 
 import tallystick
-from localnet.network import ChildProcess, wait_until
+from localnet.network import ChildProcess
+from localnet.waiting import wait_until
 from servers.softhsm import MODULE, SoftHsm
 from tallystick.cli.alerts.prometheus_config import ALERTS
 from tallystick.cli.bank.kubernetes import CHART

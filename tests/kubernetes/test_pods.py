@@ -24,10 +24,10 @@ import pytest
 from localnet import consortium, https_hub
 from localnet.consortium import Consortium
 from localnet.hub_messages import Order, render_transfer
-from localnet.network import wait_until
 from localnet.production import BANK_A, BANK_B, CENTRAL_BANK, SERVICES_TOKEN, ProductionNetwork
 from localnet.production_bank import LISTED, ProductionBank
 from localnet.root_key_safe import RootKeySafe
+from localnet.waiting import wait_until
 from servers import postgres, softhsm
 from servers.server_folder import install_packages
 from tallystick.cli.sandbox import founding

@@ -8,9 +8,10 @@ import pytest
 
 from localnet.consortium import Party
 from localnet.hub_messages import Order
-from localnet.network import BOOKS, BUSY_S, wait_until
+from localnet.network import BOOKS
 from localnet.payment_hub import Message, RequestRefused, Status
 from localnet.production_bank import ProductionBank
+from localnet.waiting import TIMEOUT_S, wait_until
 from tests.operations.message_steps import find_related, render_transfer
 from tests.operations.operated_network import VALIDITY_S, OperatedNetwork, send_payment
 from tests.operations.site_steps import (
@@ -59,7 +60,7 @@ def wait_until_pruned(party: Party, height: int) -> None:
         time.sleep(0.5)
         return party.fetch_status()["first"] > height
 
-    wait_until(has_pruned, f"{party.name} has block {height}", 3 * VALIDITY_S + BUSY_S)
+    wait_until(has_pruned, f"{party.name} has block {height}", 3 * VALIDITY_S + TIMEOUT_S)
 
 
 def resend_during_gap(network: OperatedNetwork, outage: Outage) -> None:
@@ -71,7 +72,7 @@ def resend_during_gap(network: OperatedNetwork, outage: Outage) -> None:
     ((first, last),) = bank.party.status(BOOKS)["gaps"]
     assert first < outage.height < last
     bank.hub.submit(render_transfer(order))
-    wait_until(lambda: outage.list_new_statuses(bank), "the resend has no response", BUSY_S)
+    wait_until(lambda: outage.list_new_statuses(bank), "the resend has no response")
     with pytest.raises(RequestRefused, match="incomplete"):
         bank.hub.request_report("camt.052")
     with network.lock:
@@ -97,8 +98,8 @@ def fill_gap(network: OperatedNetwork, outage: Outage) -> None:
             "--out=../exchange/blocks",
         )
         bank.run(*FILL_GAPS, "--export=../exchange/blocks")
-    wait_until(lambda: "ACSC" in outage.list_new_statuses(bank), "the resend is pending", BUSY_S)
-    wait_until(lambda: not bank.party.status(BOOKS)["gaps"], "the gap remains", BUSY_S)
+    wait_until(lambda: "ACSC" in outage.list_new_statuses(bank), "the resend is pending")
+    wait_until(lambda: not bank.party.status(BOOKS)["gaps"], "the gap remains")
     network.check_payments()
 
 

@@ -8,9 +8,9 @@ from functools import partial
 
 from localnet import hub_messages
 from localnet.hub_messages import NAMESPACE, RETURN, TRANSFER, Order
-from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import FINAL_STATUSES, Message, Status
 from localnet.production_bank import ProductionBank
+from localnet.waiting import wait_until
 from tests.operations.operated_network import OperatedNetwork
 
 OPENING_MINOR = 1_000_000_00
@@ -38,7 +38,7 @@ def find_related(bank: ProductionBank, folder: str, kind: str, order: Order) -> 
 
 def wait_for_related(bank: ProductionBank, folder: str, kind: str, order: Order) -> Message:
     problem = f"{bank.name} has no {kind} for {order.reference} in {folder}"
-    return wait_until(lambda: find_related(bank, folder, kind, order), problem, BUSY_S)[0]
+    return wait_until(lambda: find_related(bank, folder, kind, order), problem)[0]
 
 
 def submit_and_wait(bank: ProductionBank, order: Order, text: str, kind="pacs.002") -> Message:
@@ -53,7 +53,7 @@ def submit_and_wait(bank: ProductionBank, order: Order, text: str, kind="pacs.00
         responses = find_related(bank, "out", kind, order)
         return [new for new in responses if new not in earlier and new.status.code != "PDNG"]
 
-    return wait_until(find_responses, f"no {kind} for {order.reference}", BUSY_S)[0]
+    return wait_until(find_responses, f"no {kind} for {order.reference}")[0]
 
 
 def send_later_version_with_t2_header(network: OperatedNetwork) -> None:
@@ -142,8 +142,8 @@ def _reconcile_bank(bank: ProductionBank, amounts: Counter, incoming: list[Order
         return Counter(entry.amount_minor for file in notifications for entry in file.bookings)
 
     statuses = {(f"E{order.reference}", Status("ACSC")) for order in bank.hub.orders}
-    wait_until(lambda: list_final_statuses() >= statuses, f"{bank.name} lacks statuses", BUSY_S)
-    wait_until(lambda: count_bookings() >= amounts, f"{bank.name} lacks notifications", BUSY_S)
+    wait_until(lambda: list_final_statuses() >= statuses, f"{bank.name} lacks statuses")
+    wait_until(lambda: count_bookings() >= amounts, f"{bank.name} lacks notifications")
     assert (list_final_statuses(), count_bookings()) == (statuses, amounts)
     delivered = [message.amount_minor for message in bank.hub.find_messages("received")]
     assert sorted(filter(None, delivered)) == sorted(order.amount_minor for order in incoming)

@@ -12,7 +12,8 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from localnet.consortium import Party
-from localnet.network import BOOKS, BUSY_S, wait_until
+from localnet.network import BOOKS
+from localnet.waiting import TIMEOUT_S, wait_until
 
 OFFSET_VARIABLE = "TALLYSTICK_TEST_CLOCK_OFFSET"
 
@@ -55,4 +56,4 @@ def wait_for_current_block(party: Party) -> None:
         time.sleep(0.5)
         return party.status(BOOKS)["time_ms"] >= now_ms
 
-    wait_until(is_current, f"the books of {party.name} have no current block", 2 * BUSY_S)
+    wait_until(is_current, f"the books of {party.name} have no current block", 2 * TIMEOUT_S)

@@ -11,10 +11,11 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from localnet.consortium import SPARE_ID_MIN, Party, run_concurrently
-from localnet.network import BOOKS, BUSY_S, run_tallystick, wait_until
+from localnet.network import BOOKS, run_tallystick
 from localnet.production import OPENING_BALANCE
 from localnet.production_bank import SERVICES, ProductionBank
 from localnet.root_key_safe import RootKeySafe
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers.softhsm import SoftHsm
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tests.operations.operated_network import LATE_BANK, OperatedNetwork
@@ -81,7 +82,7 @@ def agree_on_fallback(network: OperatedNetwork) -> None:
     with network.acting(bank, host):
         host.run("node", "host-bank", descriptor, bank_id, "--fallback", NODE_CONFIG)
         add_fallback = partial(bank.run, *command, exit_code=(0, EXIT_UNREACHABLE))
-        wait_until(lambda: host.name in add_fallback(), "the fallback refuses the bank", BUSY_S)
+        wait_until(lambda: host.name in add_fallback(), "the fallback refuses the bank")
 
 
 def renew_certificates(network: OperatedNetwork) -> None:
@@ -98,7 +99,7 @@ def renew_certificates(network: OperatedNetwork) -> None:
         for url, certificate in servers.items():
             assert certificate.read_bytes() != old_certificates[certificate]
             is_serving = partial(fetch_status_code, url, certificate, "/healthz")
-            wait_until(is_serving, f"{url} does not present its new certificate", BUSY_S)
+            wait_until(is_serving, f"{url} does not present its new certificate")
 
 
 def rotate_issuer_key(network: OperatedNetwork) -> None:
@@ -119,9 +120,9 @@ def move_to_new_address(network: OperatedNetwork) -> None:
     move = "network", "move", "--folder=.", "--host", NEW_HOST, "--yes"
     settings, party_file = network.read_settings(), bank.folder / "party.json"
     with ThreadPoolExecutor(1) as pool:
-        moving = pool.submit(bank.run, *move, f"--timeout={10 * BUSY_S}")
+        moving = pool.submit(bank.run, *move, f"--timeout={10 * TIMEOUT_S}")
         is_waiting = lambda: moving.done() or NEW_HOST in party_file.read_text()  # noqa: E731
-        wait_until(is_waiting, "bank-b has not moved", 4 * BUSY_S)
+        wait_until(is_waiting, "bank-b has not moved", 4 * TIMEOUT_S)
         if network.is_confidential:
             validator.run(*move)
         validator.signal(validator.name, signal.SIGTERM)
@@ -239,4 +240,4 @@ def list_validator_ids(network: OperatedNetwork) -> list[int]:
 
 
 def stop_services(bank: ProductionBank) -> None:
-    assert bank.party.signal(SERVICES, signal.SIGTERM, BUSY_S) == 0
+    assert bank.party.signal(SERVICES, signal.SIGTERM, TIMEOUT_S) == 0

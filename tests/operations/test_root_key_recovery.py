@@ -9,7 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from localnet.consortium import Consortium
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 from localnet.production import ProductionNetwork
 from localnet.production_bank import ProductionBank
 from localnet.root_key_safe import RootKeySafe

@@ -15,10 +15,11 @@ from contextlib import closing
 import pytest
 
 from localnet import hub_audit
+from localnet.errors import ScriptError
 from localnet.hub_pending import PendingPayments, poll_wallets
 from localnet.hub_sanctions import Sanctions
 from localnet.hub_traffic import MIX, HubTraffic, run_hubs
-from localnet.network import BOOKS, ScriptError
+from localnet.network import BOOKS
 from localnet.production_bank import START_S_MAX, ProductionBank
 from localnet.production_instances import LEASES
 from localnet.releases import find_release_unavailable_reason, unpack_previous_release

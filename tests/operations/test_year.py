@@ -21,10 +21,11 @@ import pytest
 
 from localnet.consortium import Consortium, Party, run_concurrently
 from localnet.hub_messages import Order, render_transfer
-from localnet.network import BOOKS, BUSY_S
+from localnet.network import BOOKS
 from localnet.payment_hub import PaymentHub, Status
 from localnet.production import ProductionNetwork
 from localnet.production_bank import LISTED, ProductionBank
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.server.process.credential_expiry import certificate_expiry, token_expiry
 from tests.operations.operated_network import send_payment
@@ -59,7 +60,7 @@ def fetch_backup_age_s(bank: ProductionBank) -> float:
     url, certificate = bank.party.get_endpoint(BOOKS)
     address, token = urlsplit(url), bank.party.token("prometheus")
     client = HttpsClient(
-        address.hostname, address.port, pinned_tls_context(certificate), BUSY_S, token
+        address.hostname, address.port, pinned_tls_context(certificate), TIMEOUT_S, token
     )
     metrics = client.request("GET", "/metrics")[1].decode()
     return float(re.search(r"(?m)^tallystick_books_backup_age_seconds (.+)", metrics)[1])

@@ -2,9 +2,9 @@
 
 from types import SimpleNamespace
 
-from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production_bank import ProductionBank
+from localnet.waiting import wait_until
 
 
 def read_blocked_minor(bank: ProductionBank) -> int:
@@ -15,7 +15,7 @@ def read_blocked_minor(bank: ProductionBank) -> int:
 
 def wait_until_blocked(bank: ProductionBank, amount_minor: int) -> None:
     message = f"{bank.name} has not blocked {amount_minor}"
-    wait_until(lambda: read_blocked_minor(bank) == amount_minor, message, BUSY_S)
+    wait_until(lambda: read_blocked_minor(bank) == amount_minor, message)
 
 
 def find_open_hit(bank: ProductionBank, name: str) -> SimpleNamespace:
@@ -28,7 +28,7 @@ def find_open_hit(bank: ProductionBank, name: str) -> SimpleNamespace:
             if (hit["screened_name"], hit["state"]) == (name, "open")
         ]
 
-    (hit,) = wait_until(find_hits, f"{bank.name} has no hit on {name}", BUSY_S)
+    (hit,) = wait_until(find_hits, f"{bank.name} has no hit on {name}")
     return hit
 
 
@@ -51,7 +51,7 @@ def list_cases(bank: ProductionBank, name: str) -> list[dict]:
 
 
 def wait_for_case(bank: ProductionBank, name: str) -> dict:
-    (case,) = wait_until(lambda: list_cases(bank, name), f"no case about {name}", BUSY_S)
+    (case,) = wait_until(lambda: list_cases(bank, name), f"no case about {name}")
     return bank.staff["olga"].fetch(f"/v1/cases/{case['number']}")
 
 

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 from itertools import permutations
 
 from localnet.hub_messages import Order, format_amount, render_transfer
-from localnet.network import BUSY_S, wait_until
 from localnet.production_bank import LISTED_PERSON
+from localnet.waiting import wait_until
 from tests.production.cases import decide, find_open_hit, read_blocked_minor, wait_until_blocked
 
 
@@ -145,5 +145,5 @@ def check_sanctions_hits(production):
     def list_codes():
         return [m.status.code for m in bank.hub.find_messages("offers", incoming.uetr, "pacs.002")]
 
-    wait_until(lambda: list_codes() == ["ACWP", "ACSC"], "the payee's hub has no ACSC", BUSY_S)
+    wait_until(lambda: list_codes() == ["ACWP", "ACSC"], "the payee's hub has no ACSC")
     wait_until_blocked(bank, blocked_minor + 41_00)

@@ -4,10 +4,10 @@ import json
 import sqlite3
 from contextlib import closing
 
-from localnet.network import BUSY_S, wait_until
 from localnet.production import ProductionNetwork
 from localnet.production_approvals import find_approval
 from localnet.production_bank import ProductionBank
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.services.books.config import load_config
 from tallystick.services.personal_data.vault import open_vault
 from tests.production.pages import sign_in
@@ -18,7 +18,7 @@ NAME = "Wilhelmina Strootman"
 def list_tables_with(bank: ProductionBank, values) -> set[str]:
     """Return the tables of the bank's SQLite store that contain one of these byte strings."""
     path = bank.books_config.with_name("books.sqlite")
-    with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=BUSY_S)) as store:
+    with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=TIMEOUT_S)) as store:
         tables = store.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
         return {
             table
@@ -44,7 +44,7 @@ def test_customer_is_erased_from_cases_approvals_and_screening(
         hits = olga.query("hits", "list")["hits"]
         return [hit for hit in hits if hit["screened_name"] == bank.listed_name]
 
-    (hit,) = wait_until(find_hits, "the incoming payment is not held back", BUSY_S)
+    (hit,) = wait_until(find_hits, "the incoming payment is not held back")
     for officer in (olga, bank.staff["omar"]):
         officer.run("hits", "clear", str(hit["case"]), hit["id"], "--reason", "A namesake.")
     hub.wait_for_incoming(incoming)
@@ -56,7 +56,7 @@ def test_customer_is_erased_from_cases_approvals_and_screening(
         cases = olga.fetch("/v1/cases?limit=200")["cases"]
         return [case for case in cases if case.get("customer_name") == NAME]
 
-    (case,) = wait_until(find_cases, "the customer has no case", BUSY_S)
+    (case,) = wait_until(find_cases, "the customer has no case")
     for number in case["number"], hit["case"]:  # the sanctions case names the customer too
         version = olga.fetch(f"/v1/cases/{number}")["version"]
         form = {"action": "decide", "outcome": "not_suspicious", "version": str(version)}

@@ -6,8 +6,8 @@ import re
 import pytest
 from sqlalchemy import update
 
-from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
+from localnet.waiting import wait_until
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance.screening.tables import HITS, STOPPED
 from tallystick.services.db.changes import Topic, change_rows
@@ -86,7 +86,7 @@ def test_neither_tokens_nor_edited_rows_free_a_blocked_payment(production):
 
     for state in ("returning", "return_due"):
         edit_rows(bank, payment.values(state=state, due_ms=0))
-        wait_until(is_held, "the unsigned return is not undone", BUSY_S)
+        wait_until(is_held, "the unsigned return is not undone")
     bank.wait_for_books()
     assert read_blocked_minor(bank) == blocked_minor
     for hub in (bank.hub, payer.hub):
@@ -109,7 +109,6 @@ def test_new_entries_apply_at_once_and_removals_once_signed(production):
     wait_until(
         lambda: not json.loads(screen(bank, "status", exit_code=(0, 1)))["problem"],
         "the fraud service has not loaded the shorter list",
-        BUSY_S,
     )
     _, status = bank.hub.pay(
         bank.hub.new_customer(), other.hub.new_customer("Quarnwick Metals"), "1.00"

@@ -1,10 +1,10 @@
 """Monitoring rules and customer limits apply to each customer of a bank's payment hub."""
 
 from localnet.hub_messages import Order
-from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
 from localnet.production_approvals import find_approval
+from localnet.waiting import wait_until
 from tests.production.cases import list_cases, wait_for_case
 from tests.production.pages import sign_in
 
@@ -50,7 +50,7 @@ def test_limit_holds_payment_until_a_reviewer_decides(production: ProductionNetw
                 "approval", "approve", approval["id"], signs=True, exit_code=(0, 3)
             )
         with payer.staff["olga"].open_wallet() as wallet:
-            (held,) = wait_until(wallet.held_payments, "no payment is held", BUSY_S)
+            (held,) = wait_until(wallet.held_payments, "no payment is held")
             getattr(wallet, decision)(held)
         return order
 

@@ -3,11 +3,11 @@
 from typing import Any
 
 from localnet.hub_messages import Order
-from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
 from localnet.production_approvals import find_approval
 from localnet.production_bank import LISTED, ProductionBank
+from localnet.waiting import wait_until
 from tests.production.pages import sign_in
 
 LARGE = "12000.00"
@@ -85,7 +85,7 @@ def test_approved_payment_is_screened_with_its_names(production: ProductionNetwo
         hits = olga.query("hits", "list")["hits"]
         return [hit for hit in hits if (hit["screened_name"], hit["state"]) == (LISTED, "open")]
 
-    (hit,) = wait_until(find_hits, "the approved payment has no hit", BUSY_S)
+    (hit,) = wait_until(find_hits, "the approved payment has no hit")
     olga.run("hits", "confirm", str(hit["case"]), hit["id"], "--reason", "Same company")
     assert payer.hub.wait_for_status(order) == Status("RJCT", "MS03")
     assert payee.fetch_balance_minor() == before_minor

@@ -6,8 +6,8 @@ import tomllib
 import pytest
 
 from localnet.hub_messages import format_amount
-from localnet.network import BUSY_S, wait_until
 from localnet.production_approvals import find_approval
+from localnet.waiting import wait_until
 from tallystick import BlockingWallet, LocalSigner
 from tallystick.network.wire.transactions import Attest, Subject
 from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
@@ -83,7 +83,7 @@ def test_attester_blocks_nothing_for_an_unfunded_payment(production):
     approval = find_approval(payer.staff["ben"], order)
     payer.staff["ben"].run("approval", "approve", approval["id"], signs=True, exit_code=(0, 3))
     with payer.staff["ben"].open_wallet() as ben, open_attester_wallet(payer) as attester:
-        (queued,) = wait_until(lambda: ben.queue("USD").payments, "nothing is queued", BUSY_S)
+        (queued,) = wait_until(lambda: ben.queue("USD").payments, "nothing is queued")
         digest = ben.fetch_outcome(queued.payer, queued.id).reference.digest
         wallet = attester.wallet
         *envelope, _ = build_envelope(

@@ -1,8 +1,8 @@
 """Both banks' pages show a gateway payment, and the money in their settlement accounts."""
 
-from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
+from localnet.waiting import wait_until
 from tests.books.page_client import PageClient
 from tests.production.pages import sign_in
 
@@ -13,7 +13,7 @@ def read_payment_page(user: PageClient, uetr: str, last_step: str) -> str:
         text = user.open(location).text if location else ""
         return text if last_step in text else ""
 
-    return wait_until(read_when_complete, f"the page of {uetr} lacks {last_step!r}", BUSY_S)
+    return wait_until(read_when_complete, f"the page of {uetr} lacks {last_step!r}")
 
 
 def test_both_banks_see_a_gateway_payment_and_their_money(production: ProductionNetwork) -> None:

@@ -7,10 +7,11 @@ from itertools import permutations
 
 import pytest
 
-from localnet.network import BUSY_S, run_tallystick, wait_until
+from localnet.network import run_tallystick
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
 from localnet.production_bank import LISTED_PERSON, ProductionBank, StaffMember
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import BlockingWallet, LocalSigner
 from tallystick.common.address import HostPort
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
@@ -57,7 +58,7 @@ def test_funding_reaches_the_settlement_account(production: ProductionNetwork) -
     for bank in production.banks:
         balance = bank.fetch_balance_minor()
         production.fund(bank, "1234.56")
-        wait_until(lambda: bank.fetch_balance_minor() == balance + 1234_56, "no funds", BUSY_S)  # noqa: B023
+        wait_until(lambda: bank.fetch_balance_minor() == balance + 1234_56, "no funds")  # noqa: B023
         assert fetch_root_balance(bank) == 0
 
 
@@ -95,7 +96,7 @@ def confirm_hit(officer: StaffMember, name: str) -> None:
         hits = officer.query("hits", "list")["hits"]
         return [hit for hit in hits if hit["screened_name"] == name]
 
-    (hit,) = wait_until(find_hits, f"{officer.name} sees no hit on {name}", BUSY_S)
+    (hit,) = wait_until(find_hits, f"{officer.name} sees no hit on {name}")
     officer.run("hits", "confirm", str(hit["case"]), hit["id"], "--reason", "Same person")
 
 
@@ -157,7 +158,7 @@ def test_gateway_refuses_the_tokens_that_validators_receive(production: Producti
     port = HostPort.parse(load_gateway_config(bank.iso_config).listen).port
 
     def post(token_name: str) -> int:
-        client = HttpsClient("127.0.0.1", port, context, BUSY_S, bank.party.token(token_name))
+        client = HttpsClient("127.0.0.1", port, context, TIMEOUT_S, bank.party.token(token_name))
         return client.request("POST", "/v1/iso20022", b"<x/>", {"Content-Type": "application/xml"})[
             0
         ]

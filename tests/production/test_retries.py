@@ -5,7 +5,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 from eth_account import Account
 
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import wait_until
 from tests.books.approvers import sign_form_with_key
 from tests.production.pages import sign_in
 from tests.production.rejected_file import AMOUNT, REFERENCE, pay_file
@@ -35,9 +35,7 @@ def test_retries_from_a_page_and_a_file_pay_once(rejected_files, bank, first):
         approvals = [line["batch"], retry_from_page()]
     for approval in approvals:
         ben.run("approval", "approve", approval, signs=True, exit_code=(0, 3))
-    wait_until(
-        lambda: "Resent and settled" in user.open(rejection_path).text, "no retry settles", BUSY_S
-    )
+    wait_until(lambda: "Resent and settled" in user.open(rejection_path).text, "no retry settles")
 
     assert pay_file(payer, "--pay-rejected", exit_code=0)["settled_before"] == 1
     assert retry_from_page() == approvals[-1]

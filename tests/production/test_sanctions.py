@@ -5,10 +5,10 @@ from itertools import permutations
 from eth_account import Account
 
 from localnet.hub_messages import Order
-from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
 from localnet.production import ProductionNetwork
 from localnet.production_bank import LISTED_PERSON
+from localnet.waiting import wait_until
 from tests.books.approvers import sign_form_with_key
 from tests.production.cases import (
     decide,
@@ -79,7 +79,7 @@ def test_incoming_payment_is_returned_without_a_reason(production):
         payments = payee.staff["olga"].fetch(f"/v1/cases/{hit.case}")["stopped_payments"]
         return [item["state"] for item in payments if hit.id in item["hits"]] == ["returned"]
 
-    wait_until(is_returned, "the case does not show the return", BUSY_S)
+    wait_until(is_returned, "the case does not show the return")
     assert (payer.fetch_balance_minor(), read_blocked_minor(payee)) == (balance, blocked_minor)
     assert payee.hub.find_messages("received", order.uetr) == []
     assert_no_reason(production, order)

@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 
 from localnet import hub_messages
 from localnet.hub_messages import RETURN, Order
-from localnet.network import BUSY_S, wait_until
 from localnet.payment_hub import Status
+from localnet.waiting import wait_until
 from tests.operations.message_steps import (
     convert_to_sepa,
     find_related,
@@ -28,7 +28,7 @@ def wait_for_final_statuses(bank, order):
         statuses = {message.status for message in find_related(bank, "out", "pacs.002", order)}
         return {status for status in statuses if status.code != "PDNG"}
 
-    return wait_until(list_statuses, f"no status for {order.reference}", BUSY_S)
+    return wait_until(list_statuses, f"no status for {order.reference}")
 
 
 def test_batch_is_paid_once_and_one_payment_is_recalled_and_returned(production):

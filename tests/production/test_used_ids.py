@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import wait_until
 from tallystick.cli.doctor.findings import Verdict
 from tallystick.cli.doctor.id_history import diagnose_id_history
 from tallystick.wallet.client import Wallet
@@ -39,5 +39,4 @@ def test_doctor_finds_enough_validators_with_complete_ids(production):
                 is Verdict.OK
             ),
             f"{bank.name} reaches too few validators",
-            BUSY_S,
         )

@@ -17,7 +17,7 @@ from types import ModuleType
 import pytest
 from typer.testing import CliRunner
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from tallystick import WalletError
 from tallystick.__main__ import app
 from tallystick.cli.sandbox.certify.proxy import FaultProxy
@@ -211,5 +211,5 @@ def test_example_hub_books_once_despite_crashes(sandbox):
     assert call_hub(hub, "read_balance") == opening - 7
     crash(acknowledge, kill)
     with start_hub(url):
-        wait_until(is_finished, "the hub has not finished", TIMEOUT_S)
+        wait_until(is_finished, "the hub has not finished")
     assert call_hub(hub, "read_balance") == opening - 7 + 30

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from reference.formatting import WIDTH, wrap
 from tallystick import hub
 from tallystick.cli.sandbox.certify.scenarios import INSTANT_ATTEMPTS

@@ -11,10 +11,10 @@ from urllib.parse import urlsplit
 
 from playwright.sync_api import expect
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from tallystick.cli.sandbox.layout import PORT_COUNT
 from tests.e2e.browser import DESKTOP, browser, chromium
-from tests.sandbox.sandbox_process import TIMEOUT_S, run_cli
+from tests.sandbox.sandbox_process import run_cli
 
 __all__ = ["browser", "chromium"]  # fixtures
 
@@ -45,7 +45,7 @@ def test_approver_follows_printed_link_and_approves_payment(sandbox, sandbox_pro
     anna.get_by_role("button", name="Sign and approve").click()
     expect(anna.locator("main")).to_contain_text(re.compile("It is approved|It (has )?settled"))
     check_banner(anna, "approved")
-    wait_until(lambda: "settled in block" in anna.reload().text(), "not settled", TIMEOUT_S)
+    wait_until(lambda: "settled in block" in anna.reload().text(), "not settled")
 
     anna.get_by_role("button", name="Sign out").click()
     expect(anna.locator("main")).to_contain_text("Each sign-in link works once")

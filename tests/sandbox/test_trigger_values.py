@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from tallystick.cli.sandbox import trigger_values as values
 from tallystick.hub import build_payment, build_recall
 from tallystick.hub.samples import CREDITOR, DEBTOR, build_sample
@@ -32,7 +32,7 @@ class UserHub:
             self.messages += batch
             return [m for m in self.messages if all(getattr(m, k) == v for k, v in fields.items())]
 
-        return wait_until(find, f"no message has {fields}", TIMEOUT_S)[0]
+        return wait_until(find, f"no message has {fields}")[0]
 
     def trigger(self, *args, exit_code=0):
         command = "sandbox", "send", *args, "--folder", self.sandbox.folder
@@ -42,7 +42,7 @@ class UserHub:
         def has_text():
             return text in str(query_as(self.sandbox, login, *command))
 
-        wait_until(has_text, f"{command} does not show {text}", TIMEOUT_S)
+        wait_until(has_text, f"{command} does not show {text}")
 
 
 @pytest.fixture
@@ -90,7 +90,7 @@ def test_creditor_iban_selects_the_response_to_an_instant_offer(hub):
         return False
 
     def check(case):
-        wait_until(lambda: has_outcome(*case), f"no payment ended as {case}", TIMEOUT_S)
+        wait_until(lambda: has_outcome(*case), f"no payment ended as {case}")
 
     cases = [
         (CREDITOR.iban, "ACSC", ""),

@@ -9,9 +9,9 @@ from string import Template
 
 import pytest
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from tallystick.cli.sandbox.layout import BASE_PORT
-from tests.sandbox.sandbox_process import TIMEOUT_S, run_cli, run_shell
+from tests.sandbox.sandbox_process import run_cli, run_shell
 
 DOCS = Path(__file__).parents[2] / "docs"
 needs_curl = pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
@@ -93,7 +93,7 @@ def test_books_api_requests_succeed(sandbox):
     pay_bob(sandbox, "6000.00", exit_code=1)
     requests, token = read_blocks("reference/books-api.md", "sh")
     rejection = '"reason":"INSUFFICIENT_FUNDS"'
-    wait_until(lambda: rejection in run_requests(sandbox, requests), "not indexed", TIMEOUT_S)
+    wait_until(lambda: rejection in run_requests(sandbox, requests), "not indexed")
     output = run_requests(sandbox, requests, token, "as app $books/v1/accounts/$account/balances")
     assert '"moved_minor":' in output
     assert "payment_amount" in output

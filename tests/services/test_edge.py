@@ -19,7 +19,8 @@ from urllib.parse import urlencode, urlsplit
 import pytest
 
 from localnet.bulk_client import load_root_signer
-from localnet.network import BOOKS, BUSY_S, LocalNetwork, tallystick_command, wait_until
+from localnet.network import BOOKS, LocalNetwork, tallystick_command
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers import haproxy, nginx
 from servers.haproxy import Balancer
 from servers.nginx import NginxServer
@@ -183,7 +184,7 @@ def request_health(port: int) -> http.client.HTTPSConnection:
     """Make one request through the load balancer and return the open connection."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-    client = http.client.HTTPSConnection("127.0.0.1", port, timeout=BUSY_S, context=context)
+    client = http.client.HTTPSConnection("127.0.0.1", port, timeout=TIMEOUT_S, context=context)
     client.request("GET", "/healthz")
     assert client.getresponse().read()
     return client
@@ -337,7 +338,7 @@ async def test_stream_is_unbuffered_and_survives_config_reload(
         external_banks.open_wallet("bank-d") as payee,
     ):
         outcome = await issuer.issue(payee.account, "3.00", "USD")
-    async with asyncio.timeout(BUSY_S):
+    async with asyncio.timeout(TIMEOUT_S):
         await reader.readuntil(outcome.reference.id.hex().encode())
     writer.close()
 
@@ -354,7 +355,7 @@ async def test_surviving_nodes_serve_reads_without_quorum(
         rows = control.fetch_server_stats()
         return all(row["status"] == "DOWN" for row in rows if row["pxname"] == "nodes-ready")
 
-    await asyncio.to_thread(wait_until, are_all_unready, "some stay ready", BUSY_S)
+    await asyncio.to_thread(wait_until, are_all_unready, "some stay ready", TIMEOUT_S)
     async with external_banks.open_wallet("bank-a") as wallet:
         assert (await wallet.balance()).height > 0
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from packaging.utils import canonicalize_name
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.services.extras import Installation, build_wheel, lower_bound, read_declared_requirements

@@ -18,7 +18,7 @@ from time import sleep
 import msgspec
 import pytest
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.genesis import genesis_to_json

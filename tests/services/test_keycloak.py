@@ -12,7 +12,8 @@ from dataclasses import dataclass
 import pytest
 from playwright.sync_api import sync_playwright
 
-from localnet.network import BOOKS, LocalNetwork, wait_until
+from localnet.network import BOOKS, LocalNetwork
+from localnet.waiting import wait_until
 from servers import keycloak
 from servers.keycloak_login import generate_totp_code, sign_in
 from servers.keycloak_realms import SignOn, add_network

@@ -7,7 +7,7 @@ import subprocess
 import termios
 from contextlib import suppress
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from servers.conda import install_conda_packages
 from tallystick.common import tracing
 from tallystick.server.process.trace_export import export_traces

@@ -15,7 +15,7 @@ import pytest
 import trustme
 from sqlalchemy import Connection, inspect, select
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from servers import patroni
 from servers.patroni import PatroniCluster
 from servers.server_folder import ServerDirectory

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from servers import postgres
 from servers.server_folder import ServerDirectory
 from tallystick.testing import free_base_port

@@ -14,14 +14,8 @@ from typing import Any
 
 import pytest
 
-from localnet.network import (
-    BOOKS,
-    OBSERVER,
-    LocalNetwork,
-    find_free_ports,
-    get_first_port,
-    wait_until,
-)
+from localnet.network import BOOKS, OBSERVER, LocalNetwork, find_free_ports, get_first_port
+from localnet.waiting import wait_until
 from servers.prometheus import MonitoringServers, start_servers
 from servers.server_folder import ServerDirectory
 from tallystick.cli.bootstrap.tokens import issue_token, load_issuer

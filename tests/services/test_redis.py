@@ -14,7 +14,7 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from demos.cache_contents import read_cached_balances
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from servers import redis_server
 from servers.redis_server import RedisServer
 from servers.server_folder import ServerDirectory

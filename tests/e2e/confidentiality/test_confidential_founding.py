@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import wait_until
 from tallystick import BlockingWallet
 from tallystick.__main__ import app
 from tallystick.cli.bootstrap.network_runner import NetworkRunner
@@ -77,7 +77,7 @@ class Parties:
                     print(results[name].output)
             return not any(result.exit_code for result in results.values())
 
-        wait_until(is_launched, "the launch did not finish", BUSY_S)
+        wait_until(is_launched, "the launch did not finish")
 
     def start(self, name: str) -> NetworkRunner:
         """Start, or restart, a party's validator if it has one."""
@@ -102,7 +102,7 @@ class Parties:
                     return [int(entry.amount * 100) for entry in entries if entry.moved] == amounts
                 return False
 
-            wait_until(has_entries, f"the books of {name} lack {amounts}", BUSY_S)
+            wait_until(has_entries, f"the books of {name} lack {amounts}")
 
 
 @pytest.fixture
@@ -167,7 +167,7 @@ def test_founded_network_admits_a_bank_that_builds_its_own_books(parties: Partie
     assert "finished without the node of north" in output
     assert "must run `tallystick node host-bank`" in output
     run(*host_bank, "north/node/node.toml")
-    wait_until(lambda: list_verdicts("bank-c") == [Verdict.OK], "north refuses bank-c", BUSY_S)
+    wait_until(lambda: list_verdicts("bank-c") == [Verdict.OK], "north refuses bank-c")
     parties.start("bank-c")
     run("pay", get_account("bank-c"), "2.00", "USD", *act_as("bank-a"))
 

@@ -6,7 +6,8 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from localnet.network import BUSY_S, LocalNetwork, wait_until
+from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.testing import RunningNetwork, running_network
@@ -29,7 +30,7 @@ def prune_past(network: RunningNetwork, height: int, *operators: str) -> None:
     wait_until(
         lambda: all(files.status(name)["first"] > height for name in operators),
         f"{operators} did not prune block {height}",
-        2 * BUSY_S,
+        2 * TIMEOUT_S,
     )
 
 
@@ -40,7 +41,7 @@ def test_restored_books_catch_up_or_continue_from_a_signed_base_state(
         monkeypatch.chdir(network.folder)
         files = LocalNetwork(network.folder)
         url, certificate = files.get_endpoint(files.get_books_name("bank-b"))
-        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), BUSY_S)
+        books = RawHttpsClient("127.0.0.1", urlsplit(url).port, certificate.read_text(), TIMEOUT_S)
         scopes = "--scope read:own --scope compliance"
         token = run_documented_command(
             f"tallystick network token . --subject officer --participant bank-b {scopes}"
@@ -77,14 +78,14 @@ def test_restored_books_catch_up_or_continue_from_a_signed_base_state(
 
         prune_past(network, payment.height, "operator-d", "operator-a")  # the first two asked
         restore_backup()
-        wait_until(lambda: list_amounts() == ["125", "250"], "the books did not catch up", BUSY_S)
+        wait_until(lambda: list_amounts() == ["125", "250"], "the books did not catch up")
         assert "Unusual payer" in json.dumps(get("/v1/cases/1"))
         with network.blocking_wallet("bank-b") as payee:
             assert payee.history(receipts=True)[0].receipt.outcome == payment.receipt.outcome
 
         prune_past(network, payment.height, "operator-c")
         restore_backup()
-        wait_until(lambda: "books are incomplete" in read_alerts(network), "no gap alert", BUSY_S)
+        wait_until(lambda: "books are incomplete" in read_alerts(network), "no gap alert")
         assert "ledger prune --restore" in read_alerts(network)
         assert list_amounts() == ["125"]
         (balance,) = get(f"/v1/accounts/{account.hex()}/balances")["balances"]

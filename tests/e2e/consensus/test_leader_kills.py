@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import LocalNetwork, wait_until
+from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
+from localnet.waiting import wait_until
 from tests.selection import mark_long_after
 
 DOWN_S = 1.2

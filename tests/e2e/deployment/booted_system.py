@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from tests.e2e.deployment.confinement import run_confined
 from tests.e2e.deployment.debian_root import require_programs
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import wait_until
 
 CGROUPS = Path("/sys/fs/cgroup")
 NAMESPACES = "unshare", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"
@@ -91,7 +91,7 @@ def remove_cgroup(cgroup: Path) -> None:
                 folder.rmdir()
         return not cgroup.exists()
 
-    wait_until(try_removing, f"{cgroup} is still in use", BUSY_S)
+    wait_until(try_removing, f"{cgroup} is still in use")
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.cli.bank import backup, checks
 from tallystick.cli.bank.backup import check_last_backup
 from tallystick.cli.bank.settings import read_bank_settings
@@ -92,7 +92,7 @@ class Banks:
             assert not re.search("(?m)^error: |Traceback", file.read_text()), file.read_text()
             return file.read_text().count(text) >= count
 
-        wait_until(has_text, f"{file} lacks {text!r}", 3 * BUSY_S)
+        wait_until(has_text, f"{file} lacks {text!r}", 3 * TIMEOUT_S)
         return file.read_text()
 
     def list_servers(self, name: str) -> list[str]:
@@ -102,7 +102,7 @@ class Banks:
 
     def stop(self, name: str, signal: str, folder: str = "$NAME") -> None:
         self.run(name, f'kill -{signal} "$(cat "{folder}/run/in-use")"')
-        wait_until(lambda: self.list_servers(name) in ([], ["node run"]), "still running", BUSY_S)
+        wait_until(lambda: self.list_servers(name) in ([], ["node run"]), "still running")
 
     def check(self, name: str, exit_code: int) -> tuple[dict[str, bool], str]:
         """Return the capabilities, and a line for each problem."""
@@ -115,7 +115,7 @@ class Banks:
     def wait_for_check(self, folder: str, text: str) -> None:
         """Repeat bank-a's check, because screening the directory lags behind a change."""
         command = f"tallystick bank check {folder} || :"
-        wait_until(lambda: text in self.run("bank-a", command), f"no {text!r}", BUSY_S)
+        wait_until(lambda: text in self.run("bank-a", command), f"no {text!r}")
 
     def write_files(self) -> None:
         for name in BANKS:
@@ -187,7 +187,6 @@ def test_guide_prints_its_output_and_delivers_payment(banks: Banks) -> None:
     wait_until(
         lambda: any(UETR in file.read_text() for file in received.glob("*.xml")),
         "the other bank's hub did not get the message",
-        BUSY_S,
     )
     assert "reviewers: Carla Diaz, Erin Okafor." in banks.output
 
@@ -201,7 +200,7 @@ def test_payment_to_listed_party_opens_case_and_does_not_settle(banks: Banks) ->
     )
     assert re.search("<TxSts>(RJCT|PDNG)<", response)
     hits = "tallystick hits list --network $NAME --token-file $NAME/tokens/erin-okafor.jwt"
-    wait_until(lambda: "Drovenhal" in banks.run("bank-a", hits), "no hit is listed", BUSY_S)
+    wait_until(lambda: "Drovenhal" in banks.run("bank-a", hits), "no hit is listed")
 
 
 def test_backup_has_no_root_key_or_guard(banks: Banks) -> None:
@@ -343,7 +342,7 @@ def test_restored_bank_remembers_its_payment(banks: Banks) -> None:
 
 def test_run_starts_node_after_reboot_and_stops_everything(banks: Banks) -> None:
     banks.run("bank-b", 'kill -KILL "$(cat "$NAME/run/in-use")" "$(cat "$NAME/node/node.pid")"')
-    wait_until(lambda: not banks.list_servers("bank-b"), "a process survived", BUSY_S)
+    wait_until(lambda: not banks.list_servers("bank-b"), "a process survived")
     can, problems = banks.check("bank-b", 1)
     assert not any(can.values())
     assert "error node: No response" in problems

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import wait_until
 from tallystick.contracts.protocol_levels import NEWEST
 from tests.e2e.deployment.party_machines import Machine, create_machines, find_unavailable_reason
 
@@ -94,7 +94,6 @@ def test_admitted_bank_validates_and_pays_at_latest_level(machines: Machines) ->
     wait_until(
         lambda: run_as_party(machines["bank-c"], "account balance")["balances"] == {"USD": "2.50"},
         "the payment did not reach the payee's node",
-        BUSY_S,
     )
     status = run_as_party(new_bank, "network level show")
     assert (status["level"], status["members"], status["nodes"][0]["votes"]) == (NEWEST, 5, True)

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 
 from localnet.gateway import get_root_account, open_root_wallet
-from localnet.network import LocalNetwork, tallystick_command, wait_until
+from localnet.network import LocalNetwork, tallystick_command
+from localnet.waiting import wait_until
 from servers.softhsm import SoftHsm
 from tallystick.errors import WalletError
 

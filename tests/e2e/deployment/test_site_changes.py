@@ -11,7 +11,8 @@ from contextlib import contextmanager
 import pytest
 
 from localnet.consortium import Consortium, Party
-from localnet.network import BOOKS, BUSY_S, wait_until
+from localnet.network import BOOKS
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import BlockingWallet
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
@@ -53,7 +54,7 @@ def paying(payer: Party) -> Iterator[tuple[BlockingWallet, list]]:
         (party.folder / "wallets").rename(party.folder / "offline")
     token = TokenFile(payer.folder / "tokens" / f"{payer.name}.jwt")
     outcomes, stop = [], threading.Event()
-    timeouts = Timeouts(unreachable_s=BUSY_S, answer_s=10.0)
+    timeouts = Timeouts(unreachable_s=TIMEOUT_S, answer_s=10.0)
     with BlockingWallet.connect(payer.folder, signer, token=token, timeouts=timeouts) as wallet:
 
         def pay() -> None:
@@ -75,7 +76,7 @@ def paying(payer: Party) -> Iterator[tuple[BlockingWallet, list]]:
 
 def wait_for_payment(outcomes: list) -> None:
     count = len(outcomes)
-    wait_until(lambda: len(outcomes) > count + 1, "payments have stopped", BUSY_S)
+    wait_until(lambda: len(outcomes) > count + 1, "payments have stopped")
 
 
 def restart(party: Party, name: str) -> None:
@@ -91,13 +92,13 @@ def read_node_config(party: Party):
 def fetch_status_code(host: Party, token: str) -> int:
     config = read_node_config(host)
     context = pinned_tls_context(config.tls_certificate)
-    client = HttpsClient(config.api_host, config.api_port, context, BUSY_S, token)
+    client = HttpsClient(config.api_host, config.api_port, context, TIMEOUT_S, token)
     return client.request("GET", "/v1/status")[0]
 
 
 def is_serving_certificate(party: Party, name: str) -> bool:
     try:
-        return party.get(name, "/healthz", BUSY_S)[0] == 200
+        return party.get(name, "/healthz", TIMEOUT_S)[0] == 200
     except OSError:
         return False
 
@@ -107,9 +108,9 @@ def renew_certificates(party: Party) -> None:
     party.run("network", "renew-certificate", "--folder", ".")
     for name, old_certificate in zip((party.name, BOOKS), old_certificates, strict=True):
         assert party.get_endpoint(name)[1].read_bytes() != old_certificate
-        wait_until(lambda name=name: is_serving_certificate(party, name), f"{name}", BUSY_S)
+        wait_until(lambda name=name: is_serving_certificate(party, name), f"{name}")
     log = party.running[party.name].log
-    wait_until(lambda: '"tls_certificate"' in log.read_text(), "the reload is not logged", BUSY_S)
+    wait_until(lambda: '"tls_certificate"' in log.read_text(), "the reload is not logged")
 
 
 def replace_validator(party: Party, spare: int, peer: Party) -> None:
@@ -121,7 +122,7 @@ def replace_validator(party: Party, spare: int, peer: Party) -> None:
     party.start(party.name)
     party.wait_ready(party.name)
     list_ids = lambda: {entry.node for entry in load_active_peers(read_node_config(peer))}  # noqa: E731
-    wait_until(lambda: list_ids() == {1, spare, 3}, "the old node is still a peer", BUSY_S)
+    wait_until(lambda: list_ids() == {1, spare, 3}, "the old node is still a peer")
 
 
 def test_routine_work_needs_no_edit_at_other_sites(payer: Party) -> None:
@@ -138,7 +139,7 @@ def test_routine_work_needs_no_edit_at_other_sites(payer: Party) -> None:
         restart(west, "west")
         wait_for_payment(outcomes)
         learned = lambda: read_learned_peers(read_node_config(north).data).descriptors  # noqa: E731
-        wait_until(lambda: NEW_HOST in [entry.host for entry in learned()], "not learned", BUSY_S)
+        wait_until(lambda: NEW_HOST in [entry.host for entry in learned()], "not learned")
         assert read_node_config(north).source.read_text() == north_config
 
         for party in {north.name: north, payer.name: payer}.values():
@@ -159,6 +160,6 @@ def test_routine_work_needs_no_edit_at_other_sites(payer: Party) -> None:
         wait_for_payment(outcomes)
         if not payer.has_node:  # Its network.json still pins the retired key.
             is_followed = lambda: all(node.error is None for node in wallet.level().nodes)  # noqa: E731
-            wait_until(is_followed, "the wallet does not reach the spare", BUSY_S)
+            wait_until(is_followed, "the wallet does not reach the spare")
             payer.run("network", "refresh", "--as", payer.name, "--yes")
             assert [entry["node"] for entry in payer.document["endpoints"]] == [0, 1, 502, 3]

@@ -9,7 +9,8 @@ from dataclasses import replace
 import pytest
 
 from localnet.gateway import BICS, LocalGateway
-from localnet.network import LocalNetwork, wait_until
+from localnet.network import LocalNetwork
+from localnet.waiting import wait_until
 from tallystick import LocalSigner, RestrictionFlag
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.genesis import Parameters

@@ -7,13 +7,9 @@ from contextlib import ExitStack
 import pytest
 from typer.testing import CliRunner
 
+from localnet.errors import ScriptError
 from localnet.gateway import LocalGateway
-from localnet.network import (
-    ChildProcess,
-    LocalNetwork,
-    ScriptError,
-    tallystick_command,
-)
+from localnet.network import ChildProcess, LocalNetwork, tallystick_command
 from localnet.releases import unpack_previous_release
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms

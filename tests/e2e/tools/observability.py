@@ -14,7 +14,8 @@ from pathlib import Path
 from urllib.parse import urlencode
 
 from localnet.gateway import BICS
-from localnet.network import BUSY_S, http_get, run_tallystick, wait_until
+from localnet.network import http_get, run_tallystick
+from localnet.waiting import wait_until
 
 SCRAPE_INTERVAL = "2s"
 RATE_INTERVAL = "1m"
@@ -37,7 +38,7 @@ def run_prometheus(bank: Path) -> Iterator[int]:
             return int(match[1]) if match and "Server is ready" in text else 0
 
         try:
-            yield wait_until(find_port, "Prometheus did not start", BUSY_S)
+            yield wait_until(find_port, "Prometheus did not start")
         finally:
             server.terminate()
 
