@@ -163,7 +163,7 @@ def format_durations(results: Sequence[StageResult]) -> str:
     """Return a table of each stage's start, duration and CPU time, in minutes."""
     rows = [
         f"{result.start_s / 60:6.1f}{result.duration_s / 60:9.1f}{result.cpu_s / 60:6.1f}"
-        f"  {result.stage.name}{' (FAILED)' * result.has_failed}"
+        f"  {result.stage.name}{' (FAILED)' if result.has_failed else ''}"
         for result in sorted(results, key=lambda result: result.start_s)
     ]
     total = f"{sum(result.cpu_s for result in results) / 60:21.1f}  total"

@@ -193,7 +193,7 @@ def format_totals(
     )
     failed = max(failed_steps, sum(len(stage["failures"]) for stage in outcomes))
     totals = f"{passed} passed, {failed} failed, {skipped} skipped"
-    omitted = ["the compatibility check"] * skipped_compatibility
+    omitted = ["the compatibility check"] if skipped_compatibility else []
     if skipped_without_shared:
         omitted.append(f"{skipped_without_shared} tests of published vectors or released data")
     if omitted:

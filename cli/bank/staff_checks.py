@@ -35,7 +35,7 @@ def check_staff(
         (settings.reviewers, _describe_reviewer(state, policy, settings)),
         (settings.readers, "only read"),
         (["The operator"], _describe_operator(policy, limits or "nothing")),
-        (["A root key"] * (state.root_account.threshold == 1), "replace any account's keys"),
+        (["A root key"] if state.root_account.threshold == 1 else [], "replace any account's keys"),
     ):
         yield from (((), ok_finding("alone", f"{name} can {power}.")) for name in names)
     if not settings.four_eyes:

@@ -40,7 +40,7 @@ def format_replay_lines(document: dict[str, Any]) -> Iterator[str]:
     if replay is None:
         yield f"The change was not replayed on past payments: {document['replay_error']}"
         return
-    period = f"{'part of ' * replay['is_partial']}the last {replay['days']} days"
+    period = f"{'part of ' if replay['is_partial'] else ''}the last {replay['days']} days"
     yield f"Replay of the {format_payment_count(replay['payments'])} that your token may read, from {period}:"
     yield from format_result_lines(replay)
     if not replay["payments"]:

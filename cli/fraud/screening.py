@@ -469,7 +469,8 @@ def _list_version_to_json(version: ListVersion) -> dict[str, object]:
 
 def _format_list_version(version: ListVersion) -> str:
     dates = [f"dated {version.published}"] if version.published else []
-    dates += ["restored from a backup"] * (version.checked_ms == 0)
+    if version.checked_ms == 0:
+        dates.append("restored from a backup")
     for label, time_ms in (("last imported", version.checked_ms), ("ended", version.ended_ms)):
         if time_ms:
             dates.append(

@@ -344,7 +344,7 @@ def _format_usual_activity(baseline: PayerBaseline) -> str:
 
 
 def _build_rule_cells(rule: RuleUsage) -> tuple[object, ...]:
-    limit = f"{rule.threshold:,}{' %' * (rule.unit == '%')}"
+    limit = f"{rule.threshold:,}{' %' if rule.unit == '%' else ''}"
     used, remaining = (
         "" if amount is None else f"{amount:,}" for amount in (rule.used, rule.headroom)
     )

@@ -171,13 +171,14 @@ def _compute_shortfall_change(
     """Return what a move leaves of one account's shortfall, plus what it adds to the other's."""
     remaining, before = shortfall - amount_minor, -other_position
     after = before + amount_minor
-    if power == 1:
-        return remaining * (remaining > 0) + after * (after > 0) - before * (before > 0)
-    return (
-        remaining * remaining * (remaining > 0)
-        + after * after * (after > 0)
-        - before * before * (before > 0)
-    )
+    change = 0
+    if remaining > 0:
+        change += remaining**power
+    if after > 0:
+        change += after**power
+    if before > 0:
+        change -= before**power
+    return change
 
 
 class _LocalSearch:

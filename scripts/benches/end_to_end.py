@@ -280,7 +280,8 @@ def build_table(result: dict[str, Any]) -> Table:
     runs = result["channels"]
     for name in next(iter(runs.values()))["cpu_ms"]:
         rows[f"  {name}"] = f"{{cpu_ms[{name}]:.2f}} / {{batch_cpu_ms[{name}]:.1f}}"
-    kind += " production" * result["production"]
+    if result["production"]:
+        kind += " production"
     table = build_run_table(f"Single pacs.008 on {kind} network", runs, rows)
     if overload := runs.get("http", {}).get("overload"):
         for label, key in (("rate ÷ capacity", "ratio"), ("share refused", "refused")):

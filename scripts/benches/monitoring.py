@@ -54,7 +54,9 @@ def backtest_starter_rules(month: Month) -> tuple[Backtest, dict[str, set[str]]]
             payee_kind=CustomerKind[payment.payee_kind.upper()],
         )
         backtest.add(
-            LabelledPayment(observed, payment.pattern * payment.is_fraud, row=row, id=payment.id)
+            LabelledPayment(
+                observed, payment.pattern if payment.is_fraud else "", row=row, id=payment.id
+            )
         )
     return backtest, detected
 

@@ -93,7 +93,7 @@ class BenchBank:
         gateway = LocalGateway(network, name, books_template=network.folder / BANK_BOOKS / name)
         gateway.create_config(database)
         if hasattr(IsoConfig, "payment_id"):  # an earlier release may be the baseline
-            settings = 'payment_id = "uetr"\n' + "instant = true\n" * is_instant
+            settings = 'payment_id = "uetr"\n' + ("instant = true\n" if is_instant else "")
             gateway.config.write_text(settings + gateway.config.read_text())
         bank = cls(gateway)
         bank.launch("books", "books", gateway.books)

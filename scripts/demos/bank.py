@@ -57,7 +57,7 @@ class DemoBank(Terminal):
         entries = self.query(
             f"books init {BOOKS} --network network.json --token-file {name}-books.jwt --bank {name} "
             f"--jwks {shlex.quote(str(source / 'tokens/jwks.json'))} --host 127.0.0.1 "
-            f"--port {self._port} {'--feed' * follows_feed}"
+            f"--port {self._port} {'--feed' if follows_feed else ''}"
         )["book_shards"]
         document = self._network.document | {"books": [], "book_shards": entries}
         self.write_file("network.json", json.dumps(document))

@@ -148,7 +148,8 @@ class FraudDemo(Demo):
             )
             amount, status = format_money(payment.amount_minor), Status(outcome.status).name.lower()
             self.console.print_line(f"{payer} → {payee} {amount:>10} {ASSET}  {status}")
-            held += [outcome.digest.hex()] * (outcome.status == Status.HELD)
+            if outcome.status == Status.HELD:
+                held.append(outcome.digest.hex())
         count = len(self.month.ring)
         self.summary |= {"payments of the ring": count, "of them, waiting": len(held)}
         self.check(held, f"{len(held)} of the ring's {count} payments were held for review")

@@ -62,7 +62,9 @@ class Terminal:
 
     def issue_token(self, network: Path, subject: str, bank: str, *scopes: str) -> None:
         """Write SUBJECT.jwt with a token from the identity provider of the network in `network`."""
-        options = [f"--scope={scope}" for scope in scopes] + [f"--participant={bank}"] * bool(bank)
+        options = [f"--scope={scope}" for scope in scopes]
+        if bank:
+            options.append(f"--participant={bank}")
         args = "network", "token", str(network), "--subject", subject, *options
         self.write_file(f"{subject}.jwt", query_tallystick(self.folder, *args)["token"])
 

@@ -84,7 +84,7 @@ class Party(LocalNetwork):
         return [
             *founding.build_describe_options(self.name, self.first_port),
             *(f"--keystore={key}" for key in keys),
-            *[f"--threshold={len(keys)}"] * (len(keys) > 1),
+            *([f"--threshold={len(keys)}"] if len(keys) > 1 else []),
         ]
 
     def node_folder(self, name: str) -> Path:
@@ -216,7 +216,9 @@ class Consortium:
             peer.run("node", "add-peer", descriptor, "--config", "node/node.toml")
 
         run_concurrently(peers, add_peer)
-        party.start(name, *["--join"] * (peers[0].fetch_status()["first"] > 1))
+        has_pruned = peers[0].fetch_status()["first"] > 1
+        start_options = ["--join"] if has_pruned else []
+        party.start(name, *start_options)
         party.run("network", "launch", "--folder", ".", "--no-start", "--start-only")
         return party
 

@@ -161,9 +161,9 @@ class HubTraffic:
             time.sleep(AUDIT_INTERVAL_S)
             review()
             is_idle = self.count_tasks() == len(self.hubs)
-            problems = self._audit() + ["unanswered requests: the hubs still resend"] * (
-                not is_idle
-            )
+            problems = self._audit()
+            if not is_idle:
+                problems.append("unanswered requests: the hubs still resend")
             if (state := (len(self.records.events), len(problems))) != previous:
                 previous, changed_s = state, time.monotonic()
             elif not problems or time.monotonic() > changed_s + TIMEOUT_S:

@@ -188,9 +188,12 @@ def _render_command(
     noun = "options" if ", " in shared else "option"
     shared = " and ".join(shared.rsplit(", ", 1))
     subcommands = _render_index(path, visible_commands)
-    usage = [path, *["[OPTIONS]"] * bool(options), *map(_argument_usage, arguments)]
+    usage = [path, "[OPTIONS]"] if options else [path]
+    usage.extend(map(_argument_usage, arguments))
+    if subcommands:
+        usage.append("COMMAND")
     return [
-        render_code_block(" ".join(usage + ["COMMAND"] * bool(subcommands))),
+        render_code_block(" ".join(usage)),
         to_markdown(_help_text(command), "text"),
         subcommands,
         render_table(

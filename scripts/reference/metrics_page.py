@@ -166,7 +166,8 @@ def _parse_declaration(call: ast.Call, bindings: Bindings) -> Metric | None:
     if not name or not description:
         return None
     label_names = tuple(filter(None, (_evaluate_string(label, bindings) for label in labels)))
-    return Metric(prefix + name + "_total" * (kind == "counter"), kind, label_names, description)
+    suffix = "_total" if kind == "counter" else ""
+    return Metric(prefix + name + suffix, kind, label_names, description)
 
 
 def _resolve_items(node: ast.expr | None, bindings: Bindings) -> list[ast.expr]:

@@ -83,7 +83,7 @@ def _render_routes_page(server: str, document: Json) -> str:
         (
             render_link(f"`{_route_heading(route)}`", _route_heading(route)),
             first_sentence(route.summary),
-            "yes" * (route.name in observer_routes),
+            "yes" if route.name in observer_routes else "",
         )
         for route in routes
     ]
@@ -125,7 +125,7 @@ def _render_route(route: Route, operation: Json) -> Iterator[str]:
             render_link(section.lstrip("0123456789. "), section).replace("(#", "(wire-formats.md#")
         )
     details.append(
-        f"**Response:** {' or '.join(models)}{', as ' * bool(models)}{join_code_spans(route.media_types)}"
+        f"**Response:** {' or '.join(models)}{', as ' if models else ''}{join_code_spans(route.media_types)}"
     )
     yield render_bullets(details)
     parameters = [

@@ -231,7 +231,7 @@ def _render_class(class_def: Definition, node: ast.ClassDef, exports: Exports) -
         text for base in node.bases if (text := class_def.source_text(base)) not in internal
     ]
     yield render_code_block(
-        f"class {class_def.name}" + f"({', '.join(base_names)})" * bool(base_names), "python"
+        f"class {class_def.name}" + (f"({', '.join(base_names)})" if base_names else ""), "python"
     )
     yield to_markdown(class_def.docstring)
     members = _list_public_members(class_def, exports)
@@ -338,7 +338,7 @@ def _format_signature(definition: Definition, node: Function) -> str:
     ]
     if args.kwarg:
         parts.append("**" + _format_parameter(definition, args.kwarg, None))
-    start = "async " * isinstance(node, ast.AsyncFunctionDef) + f"def {node.name}("
+    start = ("async " if isinstance(node, ast.AsyncFunctionDef) else "") + f"def {node.name}("
     end = ")" + (f" -> {definition.type_text(node.returns)}" if node.returns else "")
     line = start + ", ".join(parts) + end
     if len(line) > WIDTH - 20:

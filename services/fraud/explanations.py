@@ -190,7 +190,9 @@ def _describe_inflow(features: Features) -> str:
     if features.new_payers_week >= 2:
         return f"the payer received funds from {features.new_payers_week} new payers within a week"
     share = features.in_week_of_threshold
-    return f"the payer received {share} % of the legal threshold within a week" * (share >= 50)
+    if share >= 50:
+        return f"the payer received {share} % of the legal threshold within a week"
+    return ""
 
 
 def _describe_pair_history(features: Features) -> str:
@@ -215,7 +217,7 @@ def _describe_customer_kinds(features: Features) -> str:
 
 def _describe_dormancy(features: Features) -> str:
     days = features.dormant_days
-    return f"the payer's account was unused for {days} days until recently" * (days >= 14)
+    return f"the payer's account was unused for {days} days until recently" if days >= 14 else ""
 
 
 def _describe_payee_week(features: Features) -> str:
@@ -226,7 +228,7 @@ def _describe_payee_week(features: Features) -> str:
     if (new_payers := features.payee_new_payers_week) >= 2:
         return f"the payee received funds from {new_payers} new payers within a week"
     days = features.payee_dormant_days
-    return f"the payee's account was unused for {days} days until recently" * (days >= 14)
+    return f"the payee's account was unused for {days} days until recently" if days >= 14 else ""
 
 
 _PAIR_FEATURES: Final = (

@@ -121,7 +121,8 @@ def _describe_conflict(payee: Payee, others: Sequence[Payee]) -> str:
         )
     other = others[0]
     may_be_additional = not payee.unique_identifiers and payee.account != other.account
+    alternative = "add this as an additional account, " if may_be_additional else ""
     return (
         f"is already in the directory, for {other.name} at {other.account.hex()}; replace that "
-        f"entry, {'add this as an additional account, ' * may_be_additional}or remove it first"
+        f"entry, {alternative}or remove it first"
     )

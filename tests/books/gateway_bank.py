@@ -121,7 +121,7 @@ class GatewayBank:
             (self.settlement, self.birch, "USD", amount_minor),
             id=order.id,
             request=order.id,
-            options=int(InstructionOption.MAY_QUEUE) * may_queue,
+            options=int(InstructionOption.MAY_QUEUE) if may_queue else 0,
             settle_by_ms=until_ms,
         )
         result = {"subject": int(Subject.ASSESSMENT), "value": Assessment(None, False).value}

@@ -117,7 +117,8 @@ def check_lost_quorum(network):
     for row, change_minor in zip(orders, (-1_00, 2_00), strict=True):
         codes = read_codes(*row)
         assert codes in ("ACSC ACSC", "AB03 AB03")
-        balance_minor += change_minor * (codes == "ACSC ACSC")
+        if codes == "ACSC ACSC":
+            balance_minor += change_minor
     assert network.bank_a.fetch_balance_minor() == balance_minor
 
 

@@ -112,7 +112,9 @@ def _instruction_fields(harness: "LifecycleHarness", payment: Payment) -> dict[s
     if order.kind == "authorization":
         return fields | {"capturer": payment.payees[0].id}
     is_queued = order.kind == "queue"
-    options = InstructionOption.MAY_QUEUE * is_queued | InstructionOption.MAY_HOLD * order.may_wait
+    options = InstructionOption.MAY_QUEUE if is_queued else 0
+    if order.may_wait:
+        options |= InstructionOption.MAY_HOLD
     return fields | {"options": options}
 
 

@@ -166,7 +166,13 @@ class LifecycleHarness:
     def run_cli(self, account: Account, *args: object, as_json: bool = True) -> Result:
         """Run `tallystick WORDS` as the account's bank."""
         site = self.sites[account.bank]
-        common_args = "--network", site.folder, "--as", site.client_name, *["--json"] * as_json
+        common_args = (
+            "--network",
+            site.folder,
+            "--as",
+            site.client_name,
+            *(["--json"] if as_json else []),
+        )
         return CliRunner().invoke(app, [str(arg) for arg in (*args, *common_args)])
 
     def get_from_books(self, path: str, bank: str) -> bytes:

@@ -139,7 +139,13 @@ class CliSender(Sender):
         order, id_args = payment.history.order, ["--id", payment.id.hex()]
         if len(order.amounts) > 1:
             shares = (f"{payee}={amount}" for payee, amount in drafts.split_shares(payment).items())
-            return ["split", ASSET, *shares, *id_args, *["--review-days", 1] * order.may_wait]
+            return [
+                "split",
+                ASSET,
+                *shares,
+                *id_args,
+                *(["--review-days", 1] if order.may_wait else []),
+            ]
         leg = single_leg_args(payment)
         match order.kind:
             case "authorization":
@@ -152,7 +158,7 @@ class CliSender(Sender):
             case "redemption":
                 return ["redeem", *leg[1:], *id_args]
         validity = ["--valid-for", order.valid_for_s] if order.valid_for_s else []
-        return ["pay", *leg, *id_args, *["--allow-hold"] * order.may_wait, *validity]
+        return ["pay", *leg, *id_args, *(["--allow-hold"] if order.may_wait else []), *validity]
 
     def cancel(self, payment: Payment) -> None:
         if payment.history.order.kind == "queue":

@@ -78,7 +78,7 @@ def test_liquidity_guide_queues_and_nets_payments(sandbox):
     for line in Template(script).substitute(accounts).splitlines():
         args = shlex.split(line, comments=True)[1:]
         folder = sandbox.folder / args[args.index("--as") + 1]
-        output = run_cli(*args, "--network", folder, exit_code=3 * ("exits with 3" in line))
+        output = run_cli(*args, "--network", folder, exit_code=3 if "exits with 3" in line else 0)
     assert "settled from the queue" in output
 
 

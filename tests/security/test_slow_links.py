@@ -172,7 +172,7 @@ async def test_reconnecting_evades_no_limit(is_banned, tmp_path):
         node._clock = lambda: 0
         dials = [await cluster.dial_raw(1, 2) for _ in range(CONNECTIONS.burst + 4)]
         sockets = [await dial for _, dial in dials]
-        for _ in range(is_banned * (INVALID_MESSAGES_MAX + 1)):
+        for _ in range(INVALID_MESSAGES_MAX + 1 if is_banned else 0):
             node.blame(1)
         for socket in sockets:
             with suppress(HelloRefused):

@@ -175,7 +175,7 @@ class _HistoryBuilder:
             self.pay("third rejected", third_customer, VIEWER, 999_000_00 + third[4] % 1_000)
         )
         self.add_block(self.pay("own received", FOURTH, own_customer, own[4]))
-        for number in range(3 * is_troubled):
+        for number in range(3 if is_troubled else 0):
             name = self.pay(f"unordered {number}", THIRD, FOURTH, 5)
             self.history.unordered.append(self.history.bodies[name])
         self._check_statuses(is_troubled)

@@ -123,7 +123,8 @@ class GuardedWorkload(ConsortiumWorkload):
             setup.append(self.assign_bank_role(root, "attester", attester))
         if SCREENED_ASSET not in dict(self.read_controls(holder).limits):
             rows = [limit_row("screening", 0, if_missing=if_missing)]
-            rows += [limit_row("sent_amount", 1_400, action=HOLD)] * (holder != root)
+            if holder != root:
+                rows.append(limit_row("sent_amount", 1_400, action=HOLD))
             setup.append(self.set_limits(root, *rows, holder=holder, asset=SCREENED_ASSET))
         if account is None or account.balance(SCREENED_ASSET) < 12_000:
             fields = {"creditor": holder, "asset": SCREENED_ASSET, "amount_minor": 30_000}
@@ -240,7 +241,9 @@ class GuardedWorkload(ConsortiumWorkload):
             is_set = appointment is None or rng.random() < 0.4
             fields = {
                 "deciders": tuple(sorted(staff[:2])),
-                "two_above": (TwoAbove("USD", held_payments.DUAL_APPROVAL_MINOR),) * is_set,
+                "two_above": (TwoAbove("USD", held_payments.DUAL_APPROVAL_MINOR),)
+                if is_set
+                else (),
             }
             change = self.sign(Appoint, root, replaces=setting_digest(appointment), **fields)
             return self._send_setup(b"reviewers", [change])

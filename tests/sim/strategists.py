@@ -55,7 +55,9 @@ class Strategist:
         self.block_count += 1
         served, padding, turns = [], [], []
         for bank, queue in pool._build_bank_queues().items():
-            bodies = [pending.body for pending in queue[strategy.buried_count * (bank == 1) :]]
+            bodies = [
+                pending.body for pending in queue[strategy.buried_count if bank == 1 else 0 :]
+            ]
             if bank not in strategy.victims:
                 turns.append(bodies)
                 padding += bodies if strategy.orders_flood or bank not in (0, UNKNOWN_BANK) else []

@@ -108,4 +108,4 @@ def _require_single_payment_sheet(tables: Sequence[Table], selected: Table) -> N
 
 def _format_sheet_names(tables: Sequence[Table]) -> str:
     names = ", ".join(repr(table.name) for table in tables[:SHEETS_NAMED_MAX])
-    return names + ", …" * (len(tables) > SHEETS_NAMED_MAX)
+    return names + (", …" if len(tables) > SHEETS_NAMED_MAX else "")

@@ -73,4 +73,4 @@ def format_result_lines(replay: dict[str, Any]) -> Iterator[str]:
 
 
 def format_payment_count(count: int) -> str:
-    return f"{count:,} payment{'s' * (count != 1)}"
+    return f"{count:,} payment{'s' if count != 1 else ''}"

@@ -131,7 +131,8 @@ class _SheetHandler:
 
     def _start_cell_content(self, cell: _Cell, name: str, attributes: Mapping[str, str]) -> None:
         if name == "p":
-            cell.texts += ["\n"] * (cell.paragraphs > 0)
+            if cell.paragraphs > 0:
+                cell.texts.append("\n")
             cell.paragraphs += 1
             cell.struck = cell.struck or self._has_strikethrough_style(
                 "paragraph", attributes.get("style-name", "")

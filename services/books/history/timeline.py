@@ -255,7 +255,8 @@ class _TimelineBuilder:
             if is_hit is not None:
                 result = _HIT_FOUND if is_hit else "No sanctions hit."
                 time_ms = get_block_time_ms(snapshot, decode_position(position).height)
-                yield position, Step("screened", time_ms, "Screened", result * self._is_officer)
+                detail = result if self._is_officer else ""
+                yield position, Step("screened", time_ms, "Screened", detail)
 
     def _iter_stop(self) -> Iterator[Step]:
         """Yield, for an officer, when a hit held back a settled payment or paused a pending one."""
@@ -314,7 +315,7 @@ class _TimelineBuilder:
                 get_block_time_ms(self._snapshot, reversal.place.height),
                 "Returned" if reversal.is_return else "Refunded",
                 f"{format_money(reversal.amount_minor, asset.exponent)} {asset.code}",
-                f"/payments/{reversal.place}" * is_visible,
+                f"/payments/{reversal.place}" if is_visible else "",
             )
 
     def _find_wait(self, progress: MessageProgress | None) -> Wait | None:

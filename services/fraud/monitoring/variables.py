@@ -121,14 +121,14 @@ def _recent_buckets(observation: Observation, days: int) -> list[Bucket]:
 def _make_sent_reader(days: int) -> Reader:
     return lambda observation, _: (
         sum(bucket.out_minor for bucket in _recent_buckets(observation, days))
-        + observation.payment.amount_minor * observation.is_outgoing
+        + (observation.payment.amount_minor if observation.is_outgoing else 0)
     )
 
 
 def _make_received_reader(days: int) -> Reader:
     return lambda observation, _: (
         sum(bucket.in_minor for bucket in _recent_buckets(observation, days))
-        + observation.payment.amount_minor * (not observation.is_outgoing)
+        + (0 if observation.is_outgoing else observation.payment.amount_minor)
     )
 
 

@@ -74,7 +74,8 @@ class OfferStatuses:
         """Report statuses until cancelled."""
         database = self._books.database
         progress = database.watch(Topic.BLOCK, Topic.OUTBOX)  # an empty block can decide too
-        arrivals = database.watch(*[Topic.PEER_MESSAGES] * self.offers.is_enabled)
+        topics = [Topic.PEER_MESSAGES] if self.offers.is_enabled else []
+        arrivals = database.watch(*topics)
         while True:
             try:
                 if await database.read(offer_store.list_open_offers, 1):

@@ -145,7 +145,7 @@ async def test_crash_and_restore_at_each_step_change_no_answer(net, banks, monke
         sent = [item for item in payments if get_uetr(item[1]) == find_uetr(texts["submitted"])]
         await submit(submitter, sent, lambda _: None)
         stuck.update(row.key for row, _ in payments)
-        await asyncio.sleep(3_600 * bool(payments))
+        await asyncio.sleep(3_600 if payments else 0)
 
     async with b.run():
         with monkeypatch.context() as patch:

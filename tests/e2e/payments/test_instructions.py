@@ -511,7 +511,7 @@ def test_cli_authorizes_captures_splits_and_settles_deal(
 
     def run_cli(*args: str, bank: str = "", code: int = 0, as_json: bool = True) -> Any:
         options = ["--network", str(net.folder), "--as", bank] if bank else []
-        result = CliRunner().invoke(app, [*args, *options, *["--json"] * as_json])
+        result = CliRunner().invoke(app, [*args, *options, *(["--json"] if as_json else [])])
         assert result.exit_code == code, result.output
         return json.loads(result.stdout) if as_json else result.output
 

@@ -77,7 +77,7 @@ def test_liquidity_guide_commands_work(
         "\\\n", ""
     )
     output = "".join(
-        run_cli(line.removeprefix("tallystick"), 3 * ("exits with 3" in line))
+        run_cli(line.removeprefix("tallystick"), 3 if "exits with 3" in line else 0)
         for line in lines.splitlines()
     )
     for text in ("queued: INSUFFICIENT_FUNDS", "3 queued, 820.00 USD", "settled from the queue"):

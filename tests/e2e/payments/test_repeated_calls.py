@@ -285,7 +285,8 @@ async def test_repeated_call_signs_nothing_and_returns_the_current_outcome(
             assert ("" if call.outcome else call.outcome.reason.code) == call.expect, call
             # A lookup in a lagging books service leads to a duplicate that the ledger rejects.
             await wallet.books.catch_up(wallet.account, call.outcome.height)
-            repeatable += [call] * call.is_repeatable
+            if call.is_repeatable:
+                repeatable.append(call)
             for earlier in (repeatable[-1], rng.choice(repeatable)):
                 await check_repetition(actors, earlier, rng.random() < 0.5)
             with suppress(StopIteration):

@@ -124,7 +124,11 @@ def check_logs(folder: Path, orders: list[dict]) -> None:
                 assert order["uetr"] in logs[folder / bank / "run/gateway.log"], (bank, order)
         values |= {party[field] for party in parties for field in ("name", "iban")}
         minor = order["amount_minor"]
-        values |= {f"{minor / 100:.2f}", f"{minor / 100:,.2f}", *[str(minor)] * (minor > 100_000)}
+        values |= {
+            f"{minor / 100:.2f}",
+            f"{minor / 100:,.2f}",
+            *([str(minor)] if minor > 100_000 else []),
+        }
     assert {"Jonas Achterberg", "4820.00", "482000"} <= values
     personal = re.compile(rf"(?<![\w.:])({'|'.join(map(re.escape, values))})(?![\w.])")
     for file, log in logs.items():

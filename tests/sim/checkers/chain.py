@@ -478,7 +478,8 @@ class Chain:
             )
             funds = Counter[str]()
             for (account, asset_code), amount in self.model.balances.items():
-                funds[asset_code] += amount * (account in customer.members)
+                if account in customer.members:
+                    funds[asset_code] += amount
             for digest, payment in self.model.waiting.items():
                 is_counted = digest not in self.model.queued and digest not in controls.held_earlier
                 if is_counted and payment.account in customer.members:

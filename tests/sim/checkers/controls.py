@@ -89,7 +89,7 @@ class ControlsChecker:
             )
             code = BY_NUMBER[outcome.reason].code if outcome.reason else "SETTLED"
             self.case_counts[
-                f"{type(transaction).__name__} {'ends ' * is_later_outcome}{code}"
+                f"{type(transaction).__name__} {'ends ' if is_later_outcome else ''}{code}"
             ] += 1
             if LEVELS[self.level].separates_duties:
                 self.duties.check_outcome(transaction, outcome)

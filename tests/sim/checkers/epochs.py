@@ -182,7 +182,8 @@ class EpochChecker:
                 )
                 self._check_removal(outcome, is_open, members.keys() >= set(leaving))
                 if status == Status.SETTLED:
-                    cases += ["Level 8: removal followed a move"] * (leaving != change.leaving)
+                    if leaving != change.leaving:
+                        cases.append("Level 8: removal followed a move")
                     cases += ["Level 8: removal after a bank's change in its block"] * len(settled)
                 change = replace(change, leaving=leaving)  # as the ledger reads it
             if status == Status.SETTLED:

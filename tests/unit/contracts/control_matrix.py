@@ -175,7 +175,7 @@ def resume(p):
 def attest_late(subject, value, role=None):
     def act(p):
         measure = "fraud_score" if subject == kinds.Subject.SCORE else "screening"
-        row = limit_row(measure, 5_000 * (measure == "fraud_score"), if_missing=HOLD)
+        row = limit_row(measure, 5_000 if measure == "fraud_score" else 0, if_missing=HOLD)
         p.expect(p.set_limits(p.alder, row, holder=p.alice))
         if role is not None:
             p.expect(p.assign_role(p.governor, role, p.carol))

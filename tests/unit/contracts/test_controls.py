@@ -163,7 +163,7 @@ def test_endorsement_must_be_current_exact_and_independent(flaw: str) -> None:
         for threshold in (1, 2)
     )
     s.expect(s.endorse(s.deputy, other_change if flaw == "other change" else change))
-    s.skip_to(s.now_ms + 30_000 * (flaw == "expired"))
+    s.skip_to(s.now_ms + (30_000 if flaw == "expired" else 0))
     s.expect((change, "SETTLED" if flaw == "none" else "ENDORSEMENT_MISSING"))
 
 

@@ -29,7 +29,7 @@ class Limit(NamedTuple):
     def threshold(self) -> int:
         if self.measure.endswith("count"):
             return self.steps
-        return 1_000 * self.steps + FUNDS_MINOR * (self.measure == "balance")
+        return 1_000 * self.steps + (FUNDS_MINOR if self.measure == "balance" else 0)
 
 
 class Event(NamedTuple):
@@ -62,7 +62,7 @@ class Model:
         group = self.linked if limit.per_customer and account_id in self.linked else {account_id}
         if limit.measure == "balance":
             funds = sum(self.available[member] + self.reserved[member] for member in group)
-            return funds + amount * (counterparty not in group)
+            return funds + (amount if counterparty not in group else 0)
         flow, unit = limit.measure.split("_")
         flows = {flow, "held"} if flow == "sent" and limit.action != HOLD else {flow}
         amounts = [amount]
@@ -109,7 +109,8 @@ class Model:
         if not is_held and not self.try_receive(payer, payee, amount):
             return "DECLINED"
         self.available[payer] -= amount
-        self.reserved[payer] += amount * is_held
+        if is_held:
+            self.reserved[payer] += amount
         self.events.append(Event(self.time_ms, payer, "held" if is_held else "sent", amount))
         return "A_PERSON_DECIDES" if is_held else "SETTLED"
 
@@ -120,7 +121,8 @@ class Model:
         ):
             result = "DECLINED"
         self.reserved[payer] -= amount
-        self.available[payer] += amount * (result != "SETTLED")
+        if result != "SETTLED":
+            self.available[payer] += amount
         return result
 
 
@@ -178,7 +180,8 @@ class ModelRunner:
         if not may_wait:
             return self.s.transfer(payer, payee, amount), code
         payment = self.s.payment(payer, payee, amount, valid_until_ms=self.s.now_ms + 3_000_000)
-        self.newly_held += [payment] if code == "A_PERSON_DECIDES" else []
+        if code == "A_PERSON_DECIDES":
+            self.newly_held.append(payment)
         return payment, code
 
     def issue(self, at: int, amount: int) -> tuple[Transaction, str]:

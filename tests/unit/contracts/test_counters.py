@@ -132,7 +132,8 @@ def test_counter_without_limit_uses_current_time_slot() -> None:
 
 @pytest.mark.parametrize("has_rows", [False, True])
 def test_abandoned_block_does_not_affect_later_decisions(has_rows: bool) -> None:
-    s, rows = Scenario(5), [limit_row("sent_amount", 100, Period.DAY)] * has_rows
+    s = Scenario(5)
+    rows = [limit_row("sent_amount", 100, Period.DAY)] if has_rows else []
     s.expect(
         s.set_limits(s.compliance, *rows), (s.authorize(s.alice, s.bob, 5), "AWAITING_CAPTURE")
     )

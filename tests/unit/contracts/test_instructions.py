@@ -56,7 +56,8 @@ def test_retry_at_any_step_pays_once(level: int, waits: str, days: int) -> None:
         COMMITTED: (lambda: s.commit(s.bob, *terms), "DEAL_SETTLED"),
         HELD: (lambda: s.resolve(s.reviewer, original, RELEASE), "NOT_PENDING"),
     }[waits]
-    s.expect(*[s.restrict(s.alder, s.alice, REVIEW)][: waits == HELD], (original, waits))
+    restrictions = [s.restrict(s.alder, s.alice, REVIEW)] if waits == HELD else []
+    s.expect(*restrictions, (original, waits))
     s.skip_to(s.now_ms + days * DAY_MS)
     assert_retries_are_refused(s, original)
     ended_ms = s.now_ms

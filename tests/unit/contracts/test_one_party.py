@@ -214,7 +214,9 @@ class Run(GrantScenario):
         fields = {"reference": reference, "by_authority": reference[0] == 1}
         if self.rng.random() < 0.5:
             self.send(
-                self.restrict(sender, holder, flag, amount_minor=5 * (flag == BLOCK), **fields)
+                self.restrict(
+                    sender, holder, flag, amount_minor=5 if flag == BLOCK else 0, **fields
+                )
             )
         else:
             self.send(

@@ -39,7 +39,9 @@ def list_omissions(route, document):
     needs_body = route.method not in ("GET", "DELETE") and route.path not in WITHOUT_BODY
     schema = list_json_bodies(operation).get("response", {})
     is_specified = route.wire_format in WIRE_FORMATS or route.name == "openapi"
-    statuses = re.findall(r"\bstatus=(\d{3})", source) + ["304"] * ("etag_response(" in source)
+    statuses = re.findall(r"\bstatus=(\d{3})", source)
+    if "etag_response(" in source:
+        statuses.append("304")
     checks = {
         "summary": operation["summary"],
         "request body": "requestBody" in operation or not needs_body,

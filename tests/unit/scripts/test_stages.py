@@ -59,7 +59,7 @@ def test_stage_fails_unless_it_succeeds_or_selects_no_test(code, is_pytest, has_
     stage = build_stage("example", code, is_pytest)
     results = run_plan(Plan(queue=(stage,), background=(stage,)))
     assert [result.has_failed for result in results] == [has_failed] * 2
-    assert format_durations(results).count("example (FAILED)") == 2 * has_failed
+    assert format_durations(results).count("example (FAILED)") == (2 if has_failed else 0)
 
 
 def test_concurrent_stages_are_different_workers(tmp_path):

@@ -36,7 +36,8 @@ def test_visible_transactions_explain_all_balances_and_exclude_third_parties(lev
                 if leg.debit_minor:
                     is_debit = event.kind is not PaymentKind.ISSUANCE
                     is_seen = get_bank(leg.payer) in banks
-                    balances[leg.payer, leg.asset] -= leg.debit_minor * is_debit * is_seen
+                    debit_minor = leg.debit_minor if is_debit and is_seen else 0
+                    balances[leg.payer, leg.asset] -= debit_minor
                 if leg.moved_minor and leg.payee and get_bank(leg.payee) in banks:
                     balances[leg.payee, leg.asset] += leg.moved_minor
             assert not (event.legs and audience.is_public)

@@ -108,7 +108,9 @@ def collect_metric_labels(registry: CollectorRegistry) -> dict[str, set[str]]:
         for sample in family.samples:
             labels_by_metric.setdefault(sample.name, set()).update(sample.labels)
         if not family.samples:
-            labels_by_metric.setdefault(family.name + "_total" * (family.type == "counter"), set())
+            labels_by_metric.setdefault(
+                family.name + ("_total" if family.type == "counter" else ""), set()
+            )
     return labels_by_metric
 
 

@@ -47,7 +47,7 @@ def test_opentelemetry_is_not_imported_while_tracing_is_off():
 def test_setting_turns_tracing_off_without_stopping_the_server(variable, value, warning):
     with capture_logs() as logs, trace_this_process(**{variable: value}):
         assert not tracing.is_enabled()
-    assert [warning in line["why"] for line in logs] == [True] * bool(warning)
+    assert [warning in line["why"] for line in logs] == ([True] if warning else [])
 
 
 def test_missing_extra_is_logged(monkeypatch):

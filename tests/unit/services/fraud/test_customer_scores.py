@@ -27,7 +27,7 @@ class CountingModel:
 
     def score_batch(self, rows):
         self.counts += [row.sent_day for row in rows]
-        return [10_000 * (row.sent_day >= 2) for row in rows]
+        return [10_000 if row.sent_day >= 2 else 0 for row in rows]
 
     def feature_contributions(self, features):
         return [0.0] * len(features.__struct_fields__)

@@ -117,7 +117,7 @@ def test_precision_and_recall_are_computed_from_alerts() -> None:
         replace(
             template,
             features=replace(template.features, amount_of_limit=index),
-            pattern="x" * (index in (0, 1, 597, 599)),
+            pattern="x" if index in (0, 1, 597, 599) else "",
         )
         for index in range(600)
     ]

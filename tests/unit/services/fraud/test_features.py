@@ -138,7 +138,7 @@ def random_payments(seed: int, count: int = 400) -> list[ObservedPayment]:
     rng, now_ms, payments = Random(seed), START_MS, []
     for position in range(count):
         now_ms += rng.choice(
-            (0, 0, 500, 60_000, HOUR_MS, 5 * DAY_MS, 120 * DAY_MS * (position % 97 == 0))
+            (0, 0, 500, 60_000, HOUR_MS, 5 * DAY_MS, 120 * DAY_MS if position % 97 == 0 else 0)
         )
         payer, payee = (account_id(rng.randrange(12)) for _ in range(2))
         amount_minor = rng.choice((LIMIT, 2**63 - 1, rng.randint(1, 500_00)))

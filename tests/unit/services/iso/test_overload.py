@@ -132,7 +132,7 @@ async def test_urgent_payment_and_its_retry_pass_a_full_worker(
         if source == "earlier process":
             result = await gateway.intake.ingest_request(urgent.encode())
         else:
-            padding = " " * 40_000 * (source == "large file")
+            padding = " " * 40_000 if source == "large file" else ""
             result = await post(gateway, f"<All>{urgent}{bulk[-1]}{padding}</All>")
         for verdict in Verdict(PENDING), SETTLED:
             size, status = await batches.get()

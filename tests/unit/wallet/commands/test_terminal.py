@@ -197,7 +197,9 @@ def test_reformatted_receipt_still_verifies(
     path, genesis = wallet_cli.folder / "r.json", str(wallet_cli.folder / "genesis.json")
     text = saved(receipt_to_bytes(receipt).decode())
     for encoding in ("utf-8", "utf-16"):
-        path.write_bytes(text.removeprefix("\ufeff" * (encoding == "utf-16")).encode(encoding))
+        path.write_bytes(
+            text.removeprefix("\ufeff" if encoding == "utf-16" else "").encode(encoding)
+        )
         result = wallet_cli.run("receipt", "verify", str(path), "--genesis", genesis)
         assert result.exit_code == 0, result.output
 

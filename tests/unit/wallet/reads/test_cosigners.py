@@ -52,7 +52,8 @@ class FakeValidators(Endpoints):
 
     async def call(self, endpoint, method, path, **options):
         node, is_cosigner = endpoint.entry.node, "at" in URL(path).query
-        self.cosigners += [node] * is_cosigner
+        if is_cosigner:
+            self.cosigners.append(node)
         if node in self.hanging:
             await asyncio.Event().wait()
         epoch = self.epochs[node]

@@ -256,7 +256,7 @@ def test_reference_documents_every_column_and_type() -> None:
     sections = {part.partition("\n")[0]: part for part in parts}
     for table in TABLES:
         for name, type_, nullable in table.columns:
-            line, section = f"| `{name}` | {type_}{'?' * nullable} |", sections[table.name]
+            line, section = f"| `{name}` | {type_}{'?' if nullable else ''} |", sections[table.name]
             assert line in section or (line in shared and f"`{name}`" in section), (
                 table.name,
                 name,

@@ -495,7 +495,8 @@ def list_notifications(snapshot: Any, after: LedgerPosition) -> tuple[list[str],
 @pytest.mark.long(after=1)
 def test_two_instances_cross_and_fill_a_gap(complete, tmp_path, server, bank, monkeypatch) -> None:
     """Both follow at once, as while a lease changes hands. One dies during the rebuild."""
-    url, height, banks = server.create_database(), get_height("seized"), (str(bank),) * bool(bank)
+    url, height = server.create_database(), get_height("seized")
+    banks = (str(bank),) if bank else ()
     with EmptyBooks(tmp_path, record_scenario()[0].fake_ledger, url=url, banks=banks) as first:
         first.books.cache = QueryCache()
         instances = [first.books, Books(open_database(url), first.books.genesis, vault=first.vault)]

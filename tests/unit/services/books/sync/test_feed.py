@@ -217,7 +217,9 @@ async def test_validator_that_falsifies_feed_page_is_identified(database, lie):
     query = select(FEED_EVIDENCE.c.summaries)
     evidence = await database.read(lambda connection: connection.scalars(query).all())
     signers = [[entry["cosignature"]["signer"] for entry in json.loads(row)] for row in evidence]
-    assert [(row[0], len(row) >= 3) for row in signers] == [(0, True)] * (lie in SIGNED_LIES)
+    assert [(row[0], len(row) >= 3) for row in signers] == (
+        [(0, True)] if lie in SIGNED_LIES else []
+    )
 
 
 def test_row_cannot_move_to_an_index_that_inflates_the_sizes():

@@ -342,7 +342,9 @@ async def test_approval_events_are_retried_and_go_only_to_their_subscribers(
     class Source(FakeEventSource):
         async def read_approval_events(self, webhook, most):
             assert "approval" in webhook.kinds
-            return [await self.read_event_at(webhook, 7, -1)][: webhook.approval_event < 7], 7
+            if webhook.approval_event >= 7:
+                return [], 7
+            return [await self.read_event_at(webhook, 7, -1)], 7
 
         async def read_event_at(self, webhook, position, side):
             return Event(position, side, b'{"n": %d}' % position)

@@ -54,7 +54,7 @@ class Payment:
         await (at or self.birch).offers.record_answers([report])
 
     def pay(self, late_ms=-3_000, is_honest=True, amount_minor=1250_75):
-        terms = amount_minor, "EUR", self.key.id, self.deadline_ms * is_honest, self.root
+        terms = amount_minor, "EUR", self.key.id, self.deadline_ms if is_honest else 0, self.root
         return self.seal(late_ms, self.ledger.make_transfer(*self.accounts, *terms))[0].status
 
     def seal(self, late_ms, *transactions):

@@ -57,7 +57,7 @@ def test_entries_add_up_to_ledger_balance(populated_books, validate_xml):
         for page in fetch_pages(populated_books, holder, None, INTRADAY_REPORT):
             validate_xml(etree.tostring(page.root))
             assert page.balances["OPBD"] + sum(page.moved) == page.balances["ITBD"]
-            blocked_minor = 200_00 * ((holder, page.currency) == (scenario.alice, "USD"))
+            blocked_minor = 200_00 if (holder, page.currency) == (scenario.alice, "USD") else 0
             assert page.balances["ITAV"] + blocked_minor == fake_ledger().balance(
                 holder, page.currency
             )
