@@ -22,7 +22,7 @@ from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.errors import Denied, NotSent
 from tallystick.wallet.history.limit_replay import call_books
 from tests.e2e.commands import add_staff_profile
-from tests.e2e.payments import connect_new_customer, rejection_reason
+from tests.e2e.wallets import connect_new_customer, rejection_reason
 
 GUIDE = Path(__file__).resolve().parents[3] / "docs/guides/aml-controls.md"
 REVIEWED = {"asset": "USD", "tier": 1, "one_payment": "1.00", "people_decide": "50000.00"}

@@ -13,7 +13,7 @@ from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import Terms
 from tests.e2e.commands import run_wallet_command
-from tests.e2e.payments import connect_new_customer, rejection_reason
+from tests.e2e.wallets import connect_new_customer, rejection_reason
 
 ORDER = b"o" * 32
 

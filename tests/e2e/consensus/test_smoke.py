@@ -22,7 +22,7 @@ from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import NotTaken
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_verify_command
-from tests.e2e.payments import open_wallet
+from tests.e2e.wallets import open_wallet
 
 pytestmark = pytest.mark.real_exec
 

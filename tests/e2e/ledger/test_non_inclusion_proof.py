@@ -14,7 +14,7 @@ from localnet.network import LocalNetwork, tallystick_command
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tests.e2e.commands import run_verify_command
-from tests.e2e.payments import open_wallet
+from tests.e2e.wallets import open_wallet
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from tallystick.errors import NotFound, NotSent
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.commands import run_wallet_command
-from tests.e2e.payments import connect_new_customer, rejection_reason
+from tests.e2e.wallets import connect_new_customer, rejection_reason
 
 
 @pytest.fixture(scope="module")
