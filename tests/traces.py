@@ -1,12 +1,12 @@
 """Collects exported spans, and decodes them with the official OTLP classes."""
 
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple
 
 import pytest
 
+from localnet.waiting import wait_until
 from servers.collector import run_collector
 from tallystick.server.process.trace_export import export_traces
 
@@ -62,14 +62,16 @@ class Collector(NamedTuple):
 
     def wait_for(self, name: str, count: int = 1, trace_id: str = "") -> list[Span]:
         """Return the spans that have this name, once there are at least `count`."""
-        deadline_s = time.monotonic() + 120
-        while True:
+
+        def list_named() -> list[Span]:
             spans = self.list_spans()
-            named = [span for span in spans if span.name == name and trace_id in span.trace_id]
-            if len(named) >= count:
-                return named
-            assert time.monotonic() < deadline_s, f"no span {name!r} among {spans}"
-            time.sleep(0.05)
+            return [span for span in spans if span.name == name and trace_id in span.trace_id]
+
+        wait_until(
+            lambda: len(list_named()) >= count,
+            lambda: f"no span {name!r} among {self.list_spans()}",
+        )
+        return list_named()
 
 
 @contextmanager

@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import msgspec
 
+from localnet.waiting import wait_until_async
 from tallystick.network.proofs.base_state import HEIGHT_KEY, BaseStateBuilder, build_base_statement
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.proofs.trust import Trust
@@ -118,9 +119,11 @@ class PrunedNetwork:
         )
         task = asyncio.create_task(follower.run())
         try:
-            async with asyncio.timeout(30):
-                while not task.done() and await self._is_behind():
-                    await asyncio.sleep(0.01)
+
+            async def has_caught_up():
+                return task.done() or not await self._is_behind()
+
+            await wait_until_async(has_caught_up)
             assert not task.done(), task.result()
         finally:
             task.cancel()

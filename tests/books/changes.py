@@ -2,6 +2,7 @@
 
 import asyncio
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.services.db.changes import FALLBACK_S, Topic, Watch, announce
 from tallystick.services.db.leases import Lease
 from tests.work_counts import count_work
@@ -10,7 +11,7 @@ from tests.work_counts import count_work
 async def wait_until_listening(database) -> None:
     """Wait until the database receives notifications. Until then, its watchers poll."""
     watch = database.watch(Topic.LEASE)
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(TIMEOUT_S):
         while not database._changes.is_connected:
             await watch.wait()
 
@@ -25,20 +26,20 @@ async def check_loops_are_idle(database, loops, watch_count, index_empty_block, 
     def wait_without_fallback(watch, timeout_s=FALLBACK_S, interval_s=0.0):
         return wait(watch, 3_600 if timeout_s >= FALLBACK_S else 0)
 
+    def count_resting_watches():
+        return sum(
+            watch._seen_count == watch._count_changes() and not watch._woken.is_set()
+            for watch in signal.waiting
+        )
+
     async def wait_until_at_rest():
         barrier = database.watch(Topic.LEASE)
         await database.write(announce, Topic.LEASE)
         await barrier.wait()
-        while watch_count != sum(
-            watch._seen_count == watch._count_changes() and not watch._woken.is_set()
-            for watch in signal.waiting
-        ):
-            await asyncio.sleep(0.01)
+        await wait_until_async(lambda: count_resting_watches() == watch_count)
 
-    await index_empty_block()  # with any earlier blocks
-    await wait_until_listening(database)
     monkeypatch.setattr(Watch, "wait", wait_without_fallback)
-    async with asyncio.timeout(60), asyncio.TaskGroup() as group:
+    async with asyncio.timeout(TIMEOUT_S), asyncio.TaskGroup() as group:
         tasks = [group.create_task(loop) for loop in loops]
         for _ in range(2):  # the last commit of a loop's first pass may wake another
             await wait_until_at_rest()

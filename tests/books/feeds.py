@@ -1,6 +1,7 @@
 """Validators that serve banks' feeds from an in-memory ledger, without HTTP."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -8,6 +9,7 @@ from dataclasses import dataclass, field
 import msgspec
 from msgspec.structs import replace
 
+from localnet.waiting import wait_until_async
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.proofs.feed_pages import (
     FEED_PAGE,
@@ -86,8 +88,8 @@ class FeedValidator:
     async def blocks(self, first: int, wait_ms: int) -> BlockRangeResponse:
         if self.is_down:
             raise NodeRequestError(f"{self.name} is down")
-        while wait_ms and self.ledger.height < first:
-            await asyncio.sleep(0.01)
+        if wait_ms:
+            await wait_until_async(lambda: self.ledger.height >= first, timeout_s=math.inf)
         page = build_page(self.reader, self.bank, first)
         blocks = tuple(map(self.tamper, page.blocks)) if self.tamper else page.blocks
         signed = self.sign(summarize_blocks(self.bank, blocks))

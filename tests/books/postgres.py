@@ -11,7 +11,6 @@ import pwd
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,10 +19,10 @@ from typing import Any, Final
 
 import pytest
 
+from localnet.waiting import wait_until
 from tests.books.dialects import DATABASES
 
 USER: Final = "postgres"
-START_TIMEOUT_S: Final = 60.0
 _SETTINGS: Final = """
 listen_addresses = ''
 unix_socket_directories = '{folder}'
@@ -85,12 +84,16 @@ class Server:
                 cwd=self.folder,
                 **self._user_kwargs,
             )
-        deadline = time.monotonic() + START_TIMEOUT_S
         ready_command = [self.bin_folder / "pg_isready", "-q", "-h", self.folder]
-        while subprocess.run(ready_command, check=False).returncode:
-            if self._process.poll() is not None or time.monotonic() > deadline:
-                raise AssertionError((self.folder / "log").read_text()[-2_000:])
-            time.sleep(0.02)
+
+        def read_log() -> str:
+            return (self.folder / "log").read_text()[-2_000:]
+
+        def is_ready() -> bool:
+            assert self._process.poll() is None, read_log()
+            return subprocess.run(ready_command, check=False).returncode == 0
+
+        wait_until(is_ready, read_log)
 
     def stop(self, how: signal.Signals = signal.SIGINT) -> None:
         """Stop the server. SIGINT closes all connections and shuts down cleanly. SIGQUIT acts like

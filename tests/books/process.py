@@ -5,6 +5,7 @@ import sys
 from types import TracebackType
 from typing import Self
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.testing import RunningNetwork
 
 _FOLLOWER_SCRIPT = """
@@ -81,7 +82,7 @@ def stop_process(process: subprocess.Popen[str] | None) -> None:
     if process is not None and process.poll() is None:
         process.terminate()
         try:
-            process.wait(20)
+            process.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
             process.kill()
             process.wait()

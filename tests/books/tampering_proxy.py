@@ -16,6 +16,8 @@ import aiohttp
 import msgspec
 from aiohttp import web
 
+from localnet.waiting import TIMEOUT_S
+
 TamperFunction = Callable[[str, Any, Any], Any]
 """Maps (path, request, genuine JSON response or event) to the falsified document."""
 FORWARDED_HEADERS = ("Authorization", "Content-Type", "Accept", "Last-Event-ID")
@@ -113,7 +115,7 @@ class TamperingProxy:
             raise
 
     def _run_on_loop(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(120)
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(TIMEOUT_S)
 
 
 def falsify_value(value: Any) -> Any:

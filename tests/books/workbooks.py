@@ -9,6 +9,7 @@ from io import BytesIO
 from pathlib import Path
 from zipfile import ZipFile
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.wallet.tabular.xlsx_reader import read_xlsx_sheets
 
 OFFICE = "{urn:oasis:names:tc:opendocument:xmlns:office:1.0}"
@@ -52,7 +53,7 @@ def read_with_libreoffice(soffice: str, file: Path, import_filter: str = "") -> 
         str(folder),
         str(file),
     ]
-    subprocess.run(command, check=True, capture_output=True, timeout=240)
+    subprocess.run(command, check=True, capture_output=True, timeout=2 * TIMEOUT_S)
     rows = []
     for row in ET.parse(file.with_suffix(".fods")).iter(f"{TABLE}table-row"):
         cells: list[Cell] = []

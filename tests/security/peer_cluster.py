@@ -1,6 +1,5 @@
 """Validators' peer transports, connected over TLS on loopback."""
 
-import asyncio
 import ssl
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field, replace
@@ -28,30 +27,20 @@ WebSocket = ClientWebSocketResponse[bool]
 
 @dataclass
 class RecordingSink:
-    """A sink that records events and lets a test wait for them."""
+    """A sink that records events."""
 
     up: list[NodeId] = field(default_factory=list)
     down: list[NodeId] = field(default_factory=list)
     frames: list[tuple[NodeId, bytes]] = field(default_factory=list)
-    changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def on_peer_up(self, peer: NodeId) -> None:
         self.up.append(peer)
-        self.changed.set()
 
     def on_peer_down(self, peer: NodeId) -> None:
         self.down.append(peer)
-        self.changed.set()
 
     def on_frame(self, peer: NodeId, frame: bytes) -> None:
         self.frames.append((peer, frame))
-        self.changed.set()
-
-    async def wait_until(self, condition: Callable[[], bool]) -> None:
-        async with asyncio.timeout(120):
-            while not condition():
-                self.changed.clear()
-                await self.changed.wait()
 
 
 class PeerCluster:

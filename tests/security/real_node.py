@@ -15,6 +15,7 @@ from typing import Any, Self, TypeVar
 
 from coincurve import PrivateKey
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.cli.bootstrap.network_init import DEFAULT_PARAMETERS, NetworkPlan, create_network
 from tallystick.network.wire.genesis import Parameters, account_id
 from tallystick.network.wire.ids import AccountId, ParticipantId
@@ -90,7 +91,7 @@ class RealNetwork:
         return RawHttpsClient("127.0.0.1", composed.api.port, pem)
 
     def run_coroutine(self, work: Coroutine[Any, Any, T]) -> T:
-        return asyncio.run_coroutine_threadsafe(work, self._loop).result(30)
+        return asyncio.run_coroutine_threadsafe(work, self._loop).result(TIMEOUT_S)
 
     def token(self, name: str) -> str:
         return (self.folder / "tokens" / f"{name}.jwt").read_text()

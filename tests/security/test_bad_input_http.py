@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 from msgspec import msgpack
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.receipts import BUNDLE
 from tallystick.network.wire.errors import Refused
@@ -288,7 +289,9 @@ def test_malformed_http_returns_400_and_server_survives(
 
 
 def test_plaintext_request_does_not_affect_server(harness: NodeApiHarness) -> None:
-    with socket.create_connection(("127.0.0.1", harness.edge.port), timeout=10) as connection:
+    with socket.create_connection(
+        ("127.0.0.1", harness.edge.port), timeout=TIMEOUT_S
+    ) as connection:
         connection.sendall(b"GET /healthz HTTP/1.1\r\n\r\n")
         assert b"200" not in connection.recv(4_096)
     assert harness.edge.call("GET", "/healthz").status == 200
@@ -564,7 +567,8 @@ def test_burst_of_connections_waits_for_a_busy_server(tmp_path: Path) -> None:
         stack.callback(resume.set)
         harness._loop.call_soon_threadsafe(resume.wait)
         connections = [
-            stack.enter_context(socket.create_connection(address, timeout=5)) for _ in range(300)
+            stack.enter_context(socket.create_connection(address, timeout=TIMEOUT_S))
+            for _ in range(300)
         ]
         assert all(connection.getpeername() == address for connection in connections)
 

@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.server.auth.tokens import Scope
 from tallystick.services.books.app.routes import ROUTES
 from tests.books.harness import BooksHarness
@@ -61,7 +62,9 @@ def harness(
 def connection(harness: BooksHarness) -> Iterator[HTTPSConnection]:
     """One connection shared by all requests, because a handshake takes longer than a request."""
     edge = harness.edge
-    https = HTTPSConnection(edge.host, edge.port, timeout=20, context=edge.create_ssl_context())
+    https = HTTPSConnection(
+        edge.host, edge.port, timeout=TIMEOUT_S, context=edge.create_ssl_context()
+    )
     yield https
     https.close()
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.transport import peer_listener
 from tallystick.server.process.supervisor import OPEN_FILES_TARGET
 from tests.security.peer_cluster import PeerCluster
@@ -52,6 +53,6 @@ async def test_silent_peer_connection_is_closed_after_timeout(
     monkeypatch.setattr(peer_listener, "SLOW_HANDSHAKE_SECONDS_MAX", 0.2)
     node, _ = await harness.start(2, (1,))
     reader, writer = await asyncio.open_connection("127.0.0.1", node.port)
-    async with asyncio.timeout(120):
+    async with asyncio.timeout(TIMEOUT_S):
         assert await reader.read() == b""
     writer.close()

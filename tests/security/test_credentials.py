@@ -15,6 +15,7 @@ import trustme
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509 import load_pem_x509_certificate
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
 from tallystick.server.http.credential_store import CredentialStore
 from tests.fake_issuer import FakeIssuer
@@ -30,7 +31,7 @@ def harness(tmp_path: Path) -> Iterator[NodeApiHarness]:
 def reload_credentials(harness: NodeApiHarness) -> None:
     asyncio.run_coroutine_threadsafe(
         harness.credentials.reload_changed_files(), harness._loop
-    ).result(10)
+    ).result(TIMEOUT_S)
 
 
 def status_for_issuer(harness: NodeApiHarness, issuer: FakeTokenIssuer) -> int:

@@ -2,7 +2,6 @@
 arrives.
 """
 
-import time
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
@@ -11,6 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from localnet.waiting import wait_until
 from tallystick.node.api.app import make_app
 from tallystick.node.api.block_feed import LONG_POLLS
 from tallystick.node.api.routes import ROUTES
@@ -43,8 +43,7 @@ class LongPollHarness(NodeApiHarness):
         """Start `count` long-poll requests and return once all of them are waiting."""
         token = self.issuer.token("read:all")
         futures = [threads.submit(self.edge.call, "GET", PATH, token=token) for _ in range(count)]
-        while len(self.app[LONG_POLLS]) < count:
-            time.sleep(0.001)
+        wait_until(lambda: len(self.app[LONG_POLLS]) >= count)
         return futures
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.node.api.submission import JSON, MSGPACK
 from tallystick.server import bounds
 from tests.security.api_harness import OTHER, OWN, NodeApiHarness, signed_transfer
@@ -35,7 +36,7 @@ def start_incomplete_submission(
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    tcp_socket = socket.create_connection(("127.0.0.1", harness.edge.port), timeout=60)
+    tcp_socket = socket.create_connection(("127.0.0.1", harness.edge.port), timeout=TIMEOUT_S)
     connection = context.wrap_socket(tcp_socket)
     head = (
         f"POST /v1/transactions HTTP/1.1\r\nHost: node\r\nAuthorization: Bearer {token}\r\n"

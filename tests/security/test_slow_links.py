@@ -11,6 +11,7 @@ from functools import wraps
 import pytest
 import uvloop
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.network.peer_rate_limits import BUDGETS, CONNECTIONS, INVALID_MESSAGES_MAX
 from tallystick.network.transport import peer_listener
 from tallystick.network.transport.connection import HelloRefused, exchange_hellos
@@ -83,14 +84,14 @@ async def test_connection_opens_stays_and_returns_after_a_gap(delay_s, tmp_path)
     async with start_listener(tmp_path, links) as (cluster, _, high_sink):
         low, low_sink = await cluster.start(1, (2,))
         for count in (1, 2):
-            await asyncio.sleep(7 * delay_s + 6)
+            await asyncio.sleep(7 * delay_s + 6)  # the handshake, in virtual time
             assert (len(low_sink.up), len(high_sink.up)) == (count, count)
             await asyncio.sleep(30)  # idle
             low.send(2, FRAME, promise=True)
-            await asyncio.sleep(delay_s + 1)
+            await asyncio.sleep(delay_s + 1)  # the delivery
             assert (len(high_sink.frames), len(low_sink.down)) == (count, count - 1)
             links.blocked = BOTH_WAYS
-            await asyncio.sleep(7)
+            await asyncio.sleep(7)  # the heartbeat timeout
             assert (len(low_sink.down), len(high_sink.down)) == (count, count)
             links.blocked = set()
 
@@ -146,23 +147,21 @@ async def test_surplus_connections_are_closed_on_uvloop(client, tmp_path, monkey
     }
     for name, value in (limits[client] | {"SLOW_HANDSHAKE_SECONDS_MAX": 600}).items():
         monkeypatch.setattr(peer_listener, name, value)
-    async with start_listener(tmp_path) as (cluster, node, sink), asyncio.timeout(120):
+    async with start_listener(tmp_path) as (cluster, node, sink), asyncio.timeout(TIMEOUT_S):
         if client == "peer":
             await cluster.start(1, (2,))
-            await sink.wait_until(lambda: sink.up)
+            await wait_until_async(lambda: sink.up)
         identity = cluster.ensure_identity(1) if client == "peer" else None
         context = create_client_context(identity, [cluster.peers[2].certificate_pem])
         tls = None if client == "silent" else context
         clients = [await asyncio.open_connection("127.0.0.1", node.port, ssl=tls) for _ in range(5)]
-        while count_open(clients) != (0 if client == "anonymous" else 2):
-            await asyncio.sleep(0.01)
+        await wait_until_async(lambda: count_open(clients) == (0 if client == "anonymous" else 2))
         assert not sink.down
         for _, writer in clients:
             writer.close()
         listener = node._listener
         sockets = [*listener._slow_slots, *next(iter(listener._authenticated.values()), ())]
-        while any(accepted.fileno() >= 0 for accepted in sockets):
-            await asyncio.sleep(0.01)
+        await wait_until_async(lambda: not any(accepted.fileno() >= 0 for accepted in sockets))
 
 
 @pytest.mark.parametrize("is_banned", [False, True])

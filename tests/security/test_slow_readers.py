@@ -3,7 +3,6 @@ limited.
 """
 
 import threading
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -11,6 +10,7 @@ from ssl import SSLSocket
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.node.api.backup import BACKUP_LOCK
 from tallystick.node.api.dependencies import DEPENDENCIES
 from tallystick.server import bounds
@@ -59,10 +59,7 @@ def test_client_that_stops_reading_is_disconnected(
     monkeypatch.setattr(bounds, "ANSWER_READ_S", 0.2)
     with send_request(validator, "slow") as connection:
         assert connection.recv(12) == b"HTTP/1.1 200"
-        deadline_s = time.monotonic() + 120
-        while count_connections(validator):
-            assert time.monotonic() < deadline_s, "it is still connected"
-            time.sleep(0.01)
+        wait_until(lambda: not count_connections(validator), "it is still connected")
 
 
 def test_unread_responses_are_limited_per_principal(validator: NodeApiHarness) -> None:
@@ -90,7 +87,7 @@ def test_stalled_backup_times_out_and_frees_lock(
         start.
         """
         yield [(b"A", b"")]
-        resume.wait(120)
+        resume.wait(TIMEOUT_S)
         yield from rows
 
     harness.app[DEPENDENCIES] = replace(harness.parts, ledger_rows=ledger_rows)
@@ -99,9 +96,8 @@ def test_stalled_backup_times_out_and_frees_lock(
         assert connection.recv(12) == b"HTTP/1.1 200"
         assert harness.edge.call("GET", path, token=token).status == 429
         resume.set()
-        deadline_s = time.monotonic() + 120
-        while harness.app[BACKUP_LOCK].locked():
-            assert time.monotonic() < deadline_s, "the first one is still under way"
-            time.sleep(0.01)
+        wait_until(
+            lambda: not harness.app[BACKUP_LOCK].locked(), "the first one is still under way"
+        )
         monkeypatch.undo()
         assert harness.edge.call("GET", path, token=token).status == 200

@@ -5,7 +5,7 @@ closes it.
 import asyncio
 import socket
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from structlog.testing import capture_logs
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.network.handshake import (
     PROTOCOL_VERSION,
@@ -43,13 +44,6 @@ from tests.security.peer_cluster import PeerCluster, RecordingSink, WebSocket, _
 OBSERVER = NodeId(1_000)
 
 
-async def eventually(condition: Callable[[], bool]) -> None:
-    """Poll until the condition holds. For state changes that no sink reports."""
-    async with asyncio.timeout(120):
-        while not condition():
-            await asyncio.sleep(0.001)
-
-
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[PeerCluster]:
     peer_cluster = PeerCluster(tmp_path)
@@ -70,7 +64,7 @@ async def _assert_refused(
     try:
         socket = await dial
         await socket.send_bytes(pack_frames([encode_hello_frame(cluster.hello(1))]))
-        message = await socket.receive(timeout=120)
+        message = await socket.receive(timeout=TIMEOUT_S)
         assert message.type in (WSMsgType.CLOSE, WSMsgType.CLOSED, WSMsgType.ERROR)
     except (ClientError, OSError):
         pass
@@ -80,7 +74,7 @@ async def _assert_refused(
 
 async def _receive_frames(socket: WebSocket) -> list[bytes]:
     """Return the frames of the next message, or an empty list if the connection has closed."""
-    message = await socket.receive(timeout=120)
+    message = await socket.receive(timeout=TIMEOUT_S)
     return list(unpack_frames(message.data)) if message.type is WSMsgType.BINARY else []
 
 
@@ -93,12 +87,12 @@ async def _assert_closes(socket: WebSocket) -> None:
 async def test_two_nodes_connect_and_exchange_frames(cluster: PeerCluster) -> None:
     high, high_sink = await cluster.start(2, (1,))
     low, low_sink = await cluster.start(1, (2,))
-    await low_sink.wait_until(lambda: low_sink.up == [2])
-    await high_sink.wait_until(lambda: high_sink.up == [1])
+    await wait_until_async(lambda: low_sink.up == [2])
+    await wait_until_async(lambda: high_sink.up == [1])
     low.send(None, pack(Channel.CONSENSUS, b"vote"), promise=True)
     high.send(NodeId(1), pack(Channel.BODIES, b"bodies"), promise=False)
-    await high_sink.wait_until(lambda: high_sink.frames == [(1, pack(Channel.CONSENSUS, b"vote"))])
-    await low_sink.wait_until(lambda: low_sink.frames == [(2, pack(Channel.BODIES, b"bodies"))])
+    await wait_until_async(lambda: high_sink.frames == [(1, pack(Channel.CONSENSUS, b"vote"))])
+    await wait_until_async(lambda: low_sink.frames == [(2, pack(Channel.BODIES, b"bodies"))])
     assert (low.connected_peers, high.connected_peers) == ((2,), (1,))
 
 
@@ -107,11 +101,9 @@ def test_connections_are_accepted_and_refused_correctly_on_uvloop(tmp_path: Path
         cluster = PeerCluster(tmp_path)
         _, high_sink = await cluster.start(2, (1,))
         low, low_sink = await cluster.start(1, (2,))
-        await low_sink.wait_until(lambda: low_sink.up == [2])
+        await wait_until_async(lambda: low_sink.up == [2])
         low.send(None, pack(Channel.CONSENSUS, b"vote"), promise=True)
-        await high_sink.wait_until(
-            lambda: high_sink.frames == [(1, pack(Channel.CONSENSUS, b"vote"))]
-        )
+        await wait_until_async(lambda: high_sink.frames == [(1, pack(Channel.CONSENSUS, b"vote"))])
         cluster.ensure_identity(9)
         await _assert_refused(cluster, *await cluster.dial_raw(9, 2))
         for links in cluster.running:
@@ -124,10 +116,10 @@ def test_connections_are_accepted_and_refused_correctly_on_uvloop(tmp_path: Path
 async def test_restarted_peer_is_reported_down_then_up(cluster: PeerCluster) -> None:
     high, _ = await cluster.start(2, (1,))
     low, low_sink = await cluster.start(1, (2,))
-    await low_sink.wait_until(lambda: low_sink.up == [2])
+    await wait_until_async(lambda: low_sink.up == [2])
     port = high.port
     await high.stop()
-    await low_sink.wait_until(lambda: low_sink.down == [2])
+    await wait_until_async(lambda: low_sink.down == [2])
     low.send(NodeId(2), pack(Channel.CONSENSUS, b"lost"), promise=True)
     assert low.counters.dropped_while_down == 1
 
@@ -143,9 +135,9 @@ async def test_restarted_peer_is_reported_down_then_up(cluster: PeerCluster) -> 
     restarted.attach(sink)
     await restarted.start()
     cluster.running.append(restarted)
-    await low_sink.wait_until(lambda: low_sink.up == [2, 2])
+    await wait_until_async(lambda: low_sink.up == [2, 2])
     low.send(NodeId(2), pack(Channel.CONSENSUS, b"heard"), promise=True)
-    await sink.wait_until(lambda: sink.frames == [(1, pack(Channel.CONSENSUS, b"heard"))])
+    await wait_until_async(lambda: sink.frames == [(1, pack(Channel.CONSENSUS, b"heard"))])
 
 
 @pytest.mark.control("PCI 4.2.1", "nodes accept connections only from peers with pinned keys")
@@ -193,7 +185,7 @@ async def test_listener_with_another_nodes_key_is_refused(cluster: PeerCluster) 
     )  # node 1 dials node 2 but reaches node 3, whose key it also trusts
     cluster.peers[NodeId(3)] = replace(cluster.peers[NodeId(3)], host="")
     low, sink = await cluster.start(1, (2, 3))
-    await eventually(lambda: low.counters.refused > 0)
+    await wait_until_async(lambda: low.counters.refused > 0)
     assert (sink.up, impostor_sink.up) == ([], [])
 
 
@@ -224,7 +216,7 @@ async def test_expired_certificate_with_pinned_key_is_accepted(cluster: PeerClus
     cluster.pin(1)
     _, sink = await cluster.start(2, (1,))
     await cluster.start(1, (2,))
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
 
 
 @pytest.mark.parametrize(
@@ -305,10 +297,10 @@ async def test_peer_is_banned_after_too_many_invalid_messages(
         await socket.send_bytes(garbage)
     valid_frame = pack(Channel.CONSENSUS, b"still heard")
     await socket.send_bytes(pack_frames([valid_frame]))
-    await sink.wait_until(lambda: sink.frames == [(1, valid_frame)])
+    await wait_until_async(lambda: sink.frames == [(1, valid_frame)])
     await socket.send_bytes(garbage)
     await _assert_closes(socket)
-    await sink.wait_until(lambda: sink.down == [1])
+    await wait_until_async(lambda: sink.down == [1])
     assert links.invalid_messages_by_peer() == {"1": INVALID_MESSAGES_MAX + 1}
     await session.close()
 
@@ -321,15 +313,15 @@ async def test_peer_is_banned_after_too_many_invalid_messages(
 async def test_violation_reported_by_core_counts_as_invalid_message(cluster: PeerCluster) -> None:
     links, sink = await cluster.start(2, (1,))
     session, socket = await _dial_and_handshake(cluster, 1, 2)
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
     for _ in range(INVALID_MESSAGES_MAX):
         links.blame(NodeId(1))
     valid_frame = pack(Channel.CONSENSUS, b"still heard")
     await socket.send_bytes(pack_frames([valid_frame]))
-    await sink.wait_until(lambda: sink.frames == [(1, valid_frame)])
+    await wait_until_async(lambda: sink.frames == [(1, valid_frame)])
     links.blame(NodeId(1))
     await _assert_closes(socket)
-    await sink.wait_until(lambda: sink.down == [1])
+    await wait_until_async(lambda: sink.down == [1])
     await session.close()
 
 
@@ -342,10 +334,10 @@ async def test_message_over_size_limit_closes_connection(
     message = pack_frames([largest])
     assert len(message) == bounds.FRAME_BYTES_MAX
     await socket.send_bytes(message)
-    await sink.wait_until(lambda: sink.frames == [(1, largest)])
+    await wait_until_async(lambda: sink.frames == [(1, largest)])
     await socket.send_bytes(message + bytes(2))
     await _assert_closes(socket)
-    await sink.wait_until(lambda: sink.down == [1])
+    await wait_until_async(lambda: sink.down == [1])
     assert len(sink.frames) == 1
     await session.close()
 
@@ -353,27 +345,27 @@ async def test_message_over_size_limit_closes_connection(
 async def test_observer_dials_out_and_uses_only_catch_up_channel(cluster: PeerCluster) -> None:
     member, member_sink = await cluster.start(1, (OBSERVER,))
     observer, sink = await cluster.start(OBSERVER, (1,), listens=False)
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
     request = pack(Channel.CATCH_UP, b"blocks from 1?")
     observer.send(NodeId(1), request, promise=False)
-    await member_sink.wait_until(lambda: member_sink.frames == [(OBSERVER, request)])
+    await wait_until_async(lambda: member_sink.frames == [(OBSERVER, request)])
     assert member.connected_peers == (OBSERVER,)
     assert member_sink.up == []  # observers are not reported to the sink
     member.send(None, pack(Channel.CONSENSUS, b"vote"), promise=True)
     member.send(OBSERVER, pack(Channel.CATCH_UP, b"here"), promise=False)
-    await sink.wait_until(lambda: sink.frames == [(1, pack(Channel.CATCH_UP, b"here"))])
+    await wait_until_async(lambda: sink.frames == [(1, pack(Channel.CATCH_UP, b"here"))])
     observer.send(NodeId(1), pack(Channel.BODIES, b"let me in"), promise=False)
-    await eventually(lambda: member.invalid_messages_by_peer() == {str(OBSERVER): 1})
+    await wait_until_async(lambda: member.invalid_messages_by_peer() == {str(OBSERVER): 1})
     assert len(member_sink.frames) == 1
 
 
 async def test_new_connection_replaces_old_from_same_peer(cluster: PeerCluster) -> None:
     links, sink = await cluster.start(2, (1,))
     first_session, first = await _dial_and_handshake(cluster, 1, 2)
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
     second_session, second = await _dial_and_handshake(cluster, 1, 2)
     await _assert_closes(first)
-    await sink.wait_until(lambda: (sink.up, sink.down) == ([1, 1], [1]))
+    await wait_until_async(lambda: (sink.up, sink.down) == ([1, 1], [1]))
     links.send(NodeId(1), pack(Channel.CONSENSUS, b"vote"), promise=True)
     assert await _receive_frames(second) == [pack(Channel.CONSENSUS, b"vote")]
     await first_session.close()
@@ -383,18 +375,18 @@ async def test_new_connection_replaces_old_from_same_peer(cluster: PeerCluster) 
 async def test_stalled_peer_is_dropped_when_send_queue_fills(cluster: PeerCluster) -> None:
     links, sink = await cluster.start(2, (1,))
     session, _ = await _dial_and_handshake(cluster, 1, 2)
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
     vote = pack(Channel.CONSENSUS, bytes(bounds.CONSENSUS_MESSAGE_BYTES_MAX))
     for _ in range(200):
         links.send(NodeId(1), vote, promise=True)
-    await sink.wait_until(lambda: sink.down == [1])
+    await wait_until_async(lambda: sink.down == [1])
     await session.close()
 
 
 async def test_frames_sent_in_one_event_loop_iteration_are_batched(cluster: PeerCluster) -> None:
     links, sink = await cluster.start(2, (1,))
     session, socket = await _dial_and_handshake(cluster, 1, 2)
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
     frames = [pack(Channel.CONSENSUS, bytes([number])) for number in range(50)]
     for frame in frames:
         links.send(None, frame, promise=True)
@@ -418,7 +410,7 @@ async def test_bad_peer_certificate_affects_only_that_link(
     _, sink = await cluster.start(3, (1,))
     cluster.peers[NodeId(2)] = replace(cluster.peers[NodeId(2)], **spoilt)  # type: ignore[arg-type]
     links, _ = await cluster.start(1, (2, 3))
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
     assert list(links.peer_errors) == [2]
     assert why in links.peer_errors[NodeId(2)]
 
@@ -430,10 +422,10 @@ async def test_removed_validator_learns_of_removal(cluster: PeerCluster, node: i
     remaining, _ = await cluster.start(2, (1, 3))
     remaining.set_admission_rule(lambda peer, key: peer != node)
     removed, sink = await cluster.start(node, (2,))
-    await eventually(lambda: removed.removal_reported_by == {2})
+    await wait_until_async(lambda: removed.removal_reported_by == {2})
     remaining.set_admission_rule(lambda peer, key: True)
     if node == 1:
-        await sink.wait_until(lambda: sink.up == [2])
+        await wait_until_async(lambda: sink.up == [2])
         assert removed.removal_reported_by == set()
 
 
@@ -443,16 +435,16 @@ async def test_reconfigure_keeps_other_peers_connected(cluster: PeerCluster) -> 
     _, second_sink = await cluster.start(2, (1,))
     _, third_sink = await cluster.start(3, (1,))
     links, sink = await cluster.start(1, (2,))
-    await second_sink.wait_until(lambda: second_sink.up == [1])
+    await wait_until_async(lambda: second_sink.up == [1])
     reconfigure(
         links, [cluster.peers[NodeId(2)], cluster.peers[NodeId(3)]], cluster.ensure_identity(1)
     )
-    await third_sink.wait_until(lambda: third_sink.up == [1])
-    await sink.wait_until(lambda: sink.up == [2, 3])
+    await wait_until_async(lambda: third_sink.up == [1])
+    await wait_until_async(lambda: sink.up == [2, 3])
     assert (sink.down, second_sink.down) == ([], [])
 
     reconfigure(links, [cluster.peers[NodeId(3)]], cluster.ensure_identity(1))
-    await second_sink.wait_until(lambda: second_sink.down == [1])
+    await wait_until_async(lambda: second_sink.down == [1])
     assert (links.connected_peers, third_sink.down) == ((3,), [])
 
 
@@ -461,10 +453,10 @@ async def test_moved_peer_is_dialled_at_new_address(cluster: PeerCluster) -> Non
         cluster.ensure_identity(node)
     cluster.set_port(2, 1)  # nothing listens on this port
     links, sink = await cluster.start(1, (2,))
-    await eventually(lambda: links.counters.dials > 0)
+    await wait_until_async(lambda: links.counters.dials > 0)
     await cluster.start(2, (1,))
     reconfigure(links, [cluster.peers[NodeId(2)]], cluster.ensure_identity(1))
-    await sink.wait_until(lambda: sink.up == [2])
+    await wait_until_async(lambda: sink.up == [2])
 
 
 async def test_renewed_certificate_applies_without_restart(cluster: PeerCluster) -> None:
@@ -472,7 +464,7 @@ async def test_renewed_certificate_applies_without_restart(cluster: PeerCluster)
     old, new = files.certificate.read_bytes(), _renew_certificate(files)
     listener, sink = await cluster.start(2, (1,))
     dialer, _ = await cluster.start(1, (2,))
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
     files.certificate.write_bytes(old + new)
     cluster.pin(1)
     reconfigure(listener, [cluster.peers[NodeId(1)]], cluster.ensure_identity(2))
@@ -480,15 +472,15 @@ async def test_renewed_certificate_applies_without_restart(cluster: PeerCluster)
     reconfigure(dialer, [cluster.peers[NodeId(2)]], files)
     assert sink.down == []
     reconfigure(dialer, [], files)
-    await sink.wait_until(lambda: sink.down == [1])
+    await wait_until_async(lambda: sink.down == [1])
     reconfigure(dialer, [cluster.peers[NodeId(2)]], files)
-    await sink.wait_until(lambda: sink.up == [1, 1])
+    await wait_until_async(lambda: sink.up == [1, 1])
 
 
 async def test_reconfigure_rejects_mismatched_key(cluster: PeerCluster) -> None:
     _, sink = await cluster.start(2, (1,))
     dialer, _ = await cluster.start(1, (2,))
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
     mismatched = Identity(cluster.ensure_identity(2).key, cluster.ensure_identity(1).certificate)
     with pytest.raises(OperationalError, match="cannot use"):
         reconfigure(dialer, [], mismatched)
@@ -567,7 +559,7 @@ async def test_peer_refusal_reason_is_logged_once(
         listener.set_admission_rule(lambda node, key: False)
     with capture_logs() as logs:
         dialer, _ = await cluster.start(1, (2,))
-        await eventually(lambda: dialer.counters.dials > 3)
+        await wait_until_async(lambda: dialer.counters.dials > 3)
     reasons = [entry["why"] for entry in logs if entry["event"] == "not connected"]
     assert [why in reason for reason in reasons] == [True], reasons
     assert sum(entry["event"] == "peer refused" for entry in logs) == (not certificate)
@@ -585,7 +577,7 @@ async def test_old_and_new_certificates_work_during_renewal(
     _, sink = await cluster.start(2, (1,))
     files.certificate.write_bytes(new if renews_first else old)
     await cluster.start(1, (2,))
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
 
 
 async def test_report_is_exchanged_only_between_admitted_validators(cluster: PeerCluster) -> None:

@@ -1,13 +1,13 @@
 """A real validator that has signed checkpoints, and the client settings to query it."""
 
 import json
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until
 from tallystick.__main__ import app
 from tallystick.network.wire.genesis import Parameters
 from tests.security.real_node import RealNetwork
@@ -21,9 +21,7 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNetwork]:
     # Checkpoints by time would fall on arbitrary heights.
     parameters = Parameters(idle_block_ms=50, checkpoint_blocks=10, checkpoint_ms=86_400_000)
     with RealNetwork(folder, parameters) as running:
-        deadline = time.monotonic() + 120
-        while fetch_latest_checkpoint_height(running) < 20 and time.monotonic() < deadline:
-            time.sleep(0.05)
+        wait_until(lambda: fetch_latest_checkpoint_height(running) >= 20)
         yield running
 
 

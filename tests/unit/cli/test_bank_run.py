@@ -6,7 +6,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -14,6 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from localnet.waiting import wait_until, wait_until_async
 from tallystick.cli.bank import hang_detection, runner
 from tallystick.cli.bank.service_process import ServiceProcess
 from tallystick.cli.bank.services import BOOKS, FRAUD, GATEWAY, NODE, SETTINGS_FILES, BankService
@@ -100,11 +100,11 @@ class FakeBank:
             await self.task
 
     async def wait_for(self, text: str, count: int = 1) -> None:
-        deadline_s = time.monotonic() + 60
-        while sum(text in line for line in self.lines) < count:
-            assert time.monotonic() < deadline_s, self.lines
+        def has_logged():
             assert not self.task.done(), self.lines
-            await asyncio.sleep(0.01)
+            return sum(text in line for line in self.lines) >= count
+
+        await wait_until_async(has_logged, lambda: self.lines)
 
 
 @pytest.fixture
@@ -134,7 +134,7 @@ async def test_gateway_starts_after_fraud_service_is_ready_and_stops_first(bank)
         assert "READY" not in bank.lines
         for lag_ms in range(5):
             bank.problems[FRAUD] = [f"{lag_ms} ms behind"]
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(0.02)  # paces the changes
         await bank.wait_for("ms behind")
         assert sum("ms behind" in line for line in bank.lines) == 1
         bank.problems.clear()
@@ -220,10 +220,7 @@ def test_service_ends_when_runner_is_killed(tmp_path):
         pid = int(parent.stdout.readline())
         assert is_alive(pid)
         parent.kill()
-    deadline_s = time.monotonic() + 60
-    while is_alive(pid):
-        assert time.monotonic() < deadline_s
-        time.sleep(0.01)
+    wait_until(lambda: not is_alive(pid))
 
 
 async def test_hung_service_is_restarted_but_starting_one_is_not(bank, monkeypatch):
@@ -264,8 +261,7 @@ async def test_service_reopens_its_renamed_log(tmp_path):
     )
     (tmp_path / "log").write_text("old\n")
     process = ServiceProcess([sys.executable, "-c", program], tmp_path, tmp_path / "log")
-    while process.exit_code is None:
-        await asyncio.sleep(0.01)
+    await wait_until_async(lambda: process.exit_code is not None)
     assert (tmp_path / "log.1").read_text() == "old\nfirst\n"
     assert process.describe_exit() == "exited with code 1: second"
     assert process.log.stat().st_mode & 0o777 == 0o600

@@ -17,6 +17,7 @@ from typing import Any
 import pytest
 from typer.testing import CliRunner, Result
 
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.cli.ledger.commands import ledger_app
 from tallystick.cli.ledger.ledger_source import load_node_keys
@@ -119,10 +120,7 @@ class StoppedNetwork:
     @staticmethod
     def _wait_for_observer(network: RealNetwork, height: int) -> None:
         observer = network._running[-1].driver
-        deadline_s = time.monotonic() + 120
-        while observer.status().height < height:
-            assert time.monotonic() < deadline_s
-            time.sleep(0.05)
+        wait_until(lambda: observer.status().height >= height)
 
 
 def _set_port(toml: Path, setting: str, port: int) -> None:
@@ -350,7 +348,7 @@ class RestartedValidator:
             for part in self.node.components:
                 await part.start()
 
-        asyncio.run_coroutine_threadsafe(start_node(), self.loop).result(120)
+        asyncio.run_coroutine_threadsafe(start_node(), self.loop).result(TIMEOUT_S)
         _set_port(self.network.observer, "\nport", self.node.connections.port)
 
     def __exit__(self, *_: object) -> None:
@@ -358,7 +356,7 @@ class RestartedValidator:
             for part in reversed(self.node.components):
                 await part.stop()
 
-        asyncio.run_coroutine_threadsafe(stop_node(), self.loop).result(120)
+        asyncio.run_coroutine_threadsafe(stop_node(), self.loop).result(TIMEOUT_S)
         self.loop.call_soon_threadsafe(self.loop.stop)
         self.thread.join()
         self.loop.close()

@@ -3,7 +3,6 @@ asset, the AML rules and a nonexistent account.
 """
 
 import json
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until
 from tallystick.__main__ import app
 from tallystick.network.proofs.state_records import (
     ProvenRecord,
@@ -31,9 +31,7 @@ MISSING_ACCOUNT = "account/" + "77" * 20
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RealNetwork]:
     folder = tmp_path_factory.mktemp("records")
     with RealNetwork(folder, Parameters(idle_block_ms=50)) as running:
-        deadline = time.monotonic() + 120
-        while request_record(running, "rules").status != 200 and time.monotonic() < deadline:
-            time.sleep(0.05)
+        wait_until(lambda: request_record(running, "rules").status == 200)
         yield running
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from localnet.waiting import wait_until_async
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.ledger.commands import ledger_app
 from tallystick.common.errors import OperationalError
@@ -163,9 +164,7 @@ async def test_running_node_rekeys_on_signal_and_survives_errors(
     await service.start()
     for number in (1, 2, 3):
         os.kill(os.getpid(), signal.SIGUSR1)
-        async with asyncio.timeout(10):
-            while len(calls) < number:
-                await asyncio.sleep(0.01)
+        await wait_until_async(lambda number=number: len(calls) >= number)
     listener = ControlListener(node_dir / "data", "rekey", service.rotate)
     await listener.start()
     (node_dir / "data/in-use").write_text("unknown")  # the process id is not needed

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from localnet.waiting import wait_until
 from tallystick.network.proofs.signed_notes import (
     COSIGNATURE_V1,
     NoteKey,
@@ -56,12 +57,8 @@ def serve_folder(folder: Path) -> Iterator[str]:
 
 
 def wait_for_height(node: RealNetwork, height: int) -> None:
-    import time
 
-    deadline = time.monotonic() + 120
-    while fetch_latest_checkpoint_height(node) < height:
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    wait_until(lambda: fetch_latest_checkpoint_height(node) >= height)
 
 
 def find_first_tile(level: Path) -> Path:

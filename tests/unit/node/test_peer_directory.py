@@ -7,6 +7,7 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding
 from msgspec.structs import replace
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.cli.site import refresh
 from tallystick.network.transport import peer_connections, peer_listener, peer_messages
 from tallystick.network.transport.address_descriptor import (
@@ -79,12 +80,6 @@ async def site(tmp_path, monkeypatch):
         await links.stop()
 
 
-async def eventually(condition):
-    async with asyncio.timeout(120):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-
 async def test_only_an_authentic_newer_descriptor_is_adopted(site):
     current = site.sign(OLD, made_ms=5)
     assert site.offer(current) == (current,)
@@ -118,14 +113,16 @@ async def test_spare_connects_once_the_ledger_lists_it_and_retires_the_old_key(s
     descriptor = site.sign(SPARE)
     spare.introduction = DESCRIPTORS.encode((descriptor,))
     spare.update_peers([site.cluster.peers[1]])
-    await eventually(lambda: spare.counters.dials > 1)
+    await wait_until_async(lambda: spare.counters.dials > 1)
     assert site.links.find_peer(SPARE) is None
 
     site.retired.add(site.members.pop(OLD))
     site.list_validator(SPARE)
-    await sink.wait_until(lambda: sink.up == [1])
+    await wait_until_async(lambda: sink.up == [1])
     assert site.offer(site.sign(OLD, made_ms=9)) == (descriptor,)
-    await eventually(lambda: descriptor in read_learned_peers(site.cluster.folder).descriptors)
+    await wait_until_async(
+        lambda: descriptor in read_learned_peers(site.cluster.folder).descriptors
+    )
     assert read_learned_peers(site.cluster.folder).retired_keys == site.retired
     assert DESCRIPTORS.decode(site.create().encode_descriptors()) == (descriptor,)
 
@@ -143,12 +140,12 @@ async def test_nodes_that_dial_each_other_at_once_keep_the_same_connection(site,
 
     monkeypatch.setattr(peer_connections, "exchange_hellos", exchange_and_wait)
     reverse_dial = asyncio.create_task(other._dial(site.cluster.peers[1], DialRace(1)))
-    await eventually(lambda: len(waiting) == 2)
+    await wait_until_async(lambda: len(waiting) == 2)
     site.directory.set_configured_peers([site.cluster.peers[OLD]])
-    await eventually(lambda: site.sink.up and other_sink.up)
+    await wait_until_async(lambda: site.sink.up and other_sink.up)
     connections = site.links._connections[OLD], other._connections[1]
     release.set()
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(TIMEOUT_S):
         assert not await reverse_dial
     assert not await other._dial(site.cluster.peers[1], DialRace(1))
     assert (site.links._connections[OLD], other._connections[1]) == connections
@@ -163,7 +160,7 @@ async def test_anonymous_client_learns_nothing_and_is_limited(site, monkeypatch)
     assert await peer_messages.post_message(context, *address, "descriptors", too_large) is None
     monkeypatch.setattr(peer_listener, "ANONYMOUS_SECONDS_MAX", 2.0)
     reader, writer = await asyncio.open_connection(*address, ssl=context)
-    async with asyncio.timeout(120):
+    async with asyncio.timeout(TIMEOUT_S):
         await asyncio.gather(reader.read(), return_exceptions=True)
     writer.close()
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.network.transport import dialer, peer_connections
 from tallystick.network.transport.connection import exchange_hellos
 from tallystick.network.wire.frames import Channel, pack
@@ -27,10 +28,12 @@ async def cluster(tmp_path, monkeypatch):
 
 
 async def send_until_received(sender, receiver_sink):
-    async with asyncio.timeout(120):
-        while not receiver_sink.frames:
+    def send_unless_received():
+        if not receiver_sink.frames:
             sender.send(None, FRAME, promise=True)
-            await asyncio.sleep(0.02)
+        return receiver_sink.frames
+
+    await wait_until_async(send_unless_received)
 
 
 async def test_half_open_connection_does_not_lock_out_peer_that_must_dial(cluster):
@@ -40,7 +43,7 @@ async def test_half_open_connection_does_not_lock_out_peer_that_must_dial(cluste
     async with session:
         silent_socket = await dial  # nothing reads it after the hello, so it answers no ping
         await exchange_hellos(silent_socket, cluster.hello(2), 1)
-        await sink.wait_until(lambda: sink.up)
+        await wait_until_async(lambda: sink.up)
 
         higher, _ = await cluster.start(2, (1,))
         higher.introduction = b"descriptor"
@@ -52,8 +55,8 @@ async def test_half_open_connection_does_not_lock_out_peer_that_must_dial(cluste
 async def test_peers_reconnect_without_penalty_after_missed_heartbeats(cluster):
     higher, higher_sink = await cluster.start(2, (1,))
     lower, lower_sink = await cluster.start(1, (2,))
-    await lower_sink.wait_until(lambda: lower_sink.up)
-    async with asyncio.timeout(120):
+    await wait_until_async(lambda: lower_sink.up)
+    async with asyncio.timeout(TIMEOUT_S):
         while not lower_sink.down:
             time.sleep(HEARTBEAT_S)  # starves the event loop
             await asyncio.sleep(0)

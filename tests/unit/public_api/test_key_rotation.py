@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until
 from tallystick import Settled, load_genesis, verify_receipt
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.bootstrap.network_runner import NetworkRunner
@@ -29,7 +30,6 @@ from tests.unit.public_api.validator_commands import (
     rotate,
     run_cli,
     wait_for_epoch,
-    wait_until,
 )
 
 

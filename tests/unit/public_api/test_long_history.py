@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 from web3 import Web3
 
+from localnet.waiting import wait_until
 from tallystick import NetworkFile, Settled, Wallet, load_genesis, verify_receipt
 from tallystick.network.proofs.checkpoints import checkpoint_to_bytes
 from tallystick.network.proofs.equivocation import (
@@ -30,7 +31,7 @@ from tallystick.services.books.index.account_proofs import enable_proofs, store_
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import build_validator_set_change, parse_id
 from tallystick.web3 import Provider
-from tests.unit.public_api.validator_commands import PARAMETERS, rotate, run_cli, wait_until
+from tests.unit.public_api.validator_commands import PARAMETERS, rotate, run_cli
 from tests.verifier.npm_package import (
     app,  # noqa: F401
     run_command,

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until
 from tallystick import BlockingWallet, Settled, Timeouts, Wallet
 from tallystick.__main__ import app
 from tallystick.cli.bootstrap.network_runner import NetworkRunner
@@ -19,7 +20,6 @@ from tallystick.server.auth.tokens import TokenVerifier
 from tallystick.services.books.app.embedded import start_books
 from tallystick.testing import free_base_port
 from tallystick.wallet.transport.endpoints import Silent
-from tests.unit.public_api.validator_commands import wait_until
 
 BANKS = ("a", "b", "c", "d")
 

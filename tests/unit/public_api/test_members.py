@@ -6,13 +6,14 @@ from pathlib import Path
 
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until
 from tallystick import Settled, verify_receipt
 from tallystick.cli.bootstrap.spare_node import PreparedSpare, prepare_spare
 from tallystick.cli.members import commands as membership
 from tallystick.node.config import load_config
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.blocking import BlockingWallet
-from tests.unit.public_api.validator_commands import read_epochs, wait_for_epoch, wait_until
+from tests.unit.public_api.validator_commands import read_epochs, wait_for_epoch
 
 OLD_ID, SPARE_ID = 1, 501
 """The validator id and spare id of bank-b."""

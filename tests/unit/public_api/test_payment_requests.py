@@ -5,13 +5,14 @@ matched to its order, and refunded at most once.
 import asyncio
 import json
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick import LocalSigner, PaymentRequest, Rejected, Settled, Wallet
 from tallystick.errors import Denied, NotSent, OutcomeUnknown, Untrusted
 from tallystick.network.wire.reason_codes import RejectReason
@@ -55,7 +56,7 @@ class Checkout:
     payments: Incoming
 
     async def next(self) -> Entry:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(TIMEOUT_S):
             return await anext(self.payments)
 
 
@@ -322,11 +323,12 @@ async def test_key_replacement_revokes_old_payee_credentials(
         async with network.wallet("bank-a") as customer:
             assert await customer.pay_request(paid_request)
             assert await old_wallet.replace_keys([new_key.key])
-            for _ in range(600):  # retry until f+1 validators have the block
-                with suppress(NotSent):
-                    await customer.confirm_request(new_wallet.request("1.00", "USD", "c"))
-                    break
-                await asyncio.sleep(0.1)
+
+            async def is_new_key_known():  # true once f+1 validators have the block
+                await customer.confirm_request(new_wallet.request("1.00", "USD", "c"))
+                return True
+
+            await wait_until_async(is_new_key_known, ignoring=NotSent)
             assert await customer.pay_request(new_wallet.request("1.00", "USD", "c"))
             with pytest.raises(NotSent, match="'s current keys"):
                 await customer.pay_request(stolen_request)

@@ -1,25 +1,18 @@
 """Tests with real nodes that a validator set change is sent only if the network can continue."""
 
 import json
-import time
 from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until
 from tallystick.__main__ import app
 from tallystick.cli.bootstrap.spare_node import prepare_spare
 from tallystick.cli.wallet_support import quorum_check
 from tallystick.network.handshake import Role, get_role
 from tallystick.node.config import load_config
 from tallystick.testing import RunningNetwork, free_base_port
-
-
-def wait_until(condition) -> None:
-    deadline = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline, "the nodes did not connect"
-        time.sleep(0.05)
 
 
 def wait_for_connections(network: RunningNetwork) -> None:

@@ -1,13 +1,12 @@
 """Runs the commands that change validators and their keys, and waits for the new epoch."""
 
 import json
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until
 from tallystick.__main__ import app
 from tallystick.network.wire.genesis import Parameters
 from tallystick.testing import RunningNetwork
@@ -30,18 +29,8 @@ def rotate(network: RunningNetwork, name: str, *args: object, bank: str = "") ->
     return run_cli(network, bank or name, *command, *args)
 
 
-TIMEOUT_S = 120.0
-
-
 def read_epochs(network: RunningNetwork, *names: str) -> set[int]:
     return {network._nodes[name].driver.status().epoch for name in names}
-
-
-def wait_until(condition: Callable[[], bool], message: str) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, message
-        time.sleep(0.05)
 
 
 def wait_for_epoch(network: RunningNetwork, epoch: int, *names: str) -> None:

@@ -9,7 +9,7 @@ import pytest
 from benches import end_to_end
 from benches.payment_hubs import GatewayAddress, PaymentHubs, generate_new_payments
 from benches.screened_network import write_sanctions_list
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import local_services
-from localnet.network import ScriptError
+from localnet.errors import ScriptError
 
 
 def test_network_is_found_by_folder_or_file(tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 import typer
 from typer.testing import CliRunner, Result
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.__main__ import app
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.network.wire.ids import PaymentId
@@ -78,7 +79,7 @@ class CliHarness:
         (folder / "tokens" / "bank-a.jwt").write_text("t0ken\n", "utf-8")
 
     def _run_on_loop(self, coroutine: Any) -> Any:
-        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(120)
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result(TIMEOUT_S)
 
     def stop_node(self) -> None:
         self._run_on_loop(self.node.stop())

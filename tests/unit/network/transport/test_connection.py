@@ -1,11 +1,10 @@
 """Tests for a peer connection over a real WebSocket after the remote end has disconnected."""
 
-import asyncio
-
 import aiohttp
 import structlog
 from aiohttp import web
 
+from localnet.waiting import wait_until_async
 from tallystick.network.peer_rate_limits import PeerBudget
 from tallystick.network.transport.connection import PeerConnection
 from tallystick.network.wire.ids import NodeId
@@ -41,8 +40,7 @@ async def test_ping_from_closed_peer_ends_link_without_logging() -> None:
     url = f"http://127.0.0.1:{runner.addresses[0][1]}/"
     with structlog.testing.capture_logs() as logs:
         async with aiohttp.ClientSession() as session, session.ws_connect(url) as socket:
-            while socket.get_extra_info("peername") is not None:
-                await asyncio.sleep(0.01)
+            await wait_until_async(lambda: socket.get_extra_info("peername") is None)
             link = PeerConnection(socket, NodeId(1), NullSink(), PeerBudget(0), lambda: 0)
             reason = await link.run()
     await runner.cleanup()

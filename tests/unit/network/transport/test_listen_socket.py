@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+from localnet.waiting import TIMEOUT_S
+
 CONNECTIONS = 100
 # A new process has a predictable heap. The buffer is allocated before the handshake.
 SCRIPT = f"""
@@ -34,6 +36,10 @@ uvloop.run(main())
 
 def test_connection_opened_between_batches_adds_little_memory():
     result = subprocess.run(
-        [sys.executable, "-c", SCRIPT], capture_output=True, text=True, timeout=120, check=True
+        [sys.executable, "-c", SCRIPT],
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT_S,
+        check=True,
     )
     assert int(result.stdout) / CONNECTIONS < 120

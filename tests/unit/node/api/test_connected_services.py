@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from localnet.waiting import wait_until_async
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
@@ -224,8 +225,7 @@ async def test_payment_waits_for_absent_service_and_database_without_its_client(
         question = submitter.take_batch(queue, 100)
         assert (question.payments, len(ordering.submissions)) == ([payment], 1)
         queue.complete_batch(question.batch, attestations, 1, (), failed)
-    while len(ordering.submissions) < 3:
-        await asyncio.sleep(0.01)
+    await wait_until_async(lambda: len(ordering.submissions) >= 3)
     assert [raws for raws, _ in ordering.submissions] == [[unscreened], [attestation], [payment]]
     assert (ordering.score_count("scored"), ordering.score_count("missing")) == (1, 0)
 

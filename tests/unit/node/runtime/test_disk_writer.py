@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
 from tallystick.node.core.effects import DiskBatch
 from tallystick.node.runtime import disk_writer
@@ -45,7 +46,7 @@ class FakeDisk:
 
     def write(self, batches: Sequence[Mapping[bytes, bytes | None]]) -> None:
         self.entered.set()
-        self.gate.wait(10)
+        self.gate.wait(TIMEOUT_S)
         self.log.append(f"database {len(batches)}")
         if self.full:
             raise OperationalError("the database cannot write: no space left")
@@ -140,7 +141,7 @@ async def test_deferred_batch_is_flushed_when_overdue_or_large_or_read(
     writer.enqueue(DiskBatch(1, {b"%d" % index: b"v" for index in range(rows)}, awaited=False))
     if is_read:
         writer.expedite()
-    await asyncio.wait_for(listener.changed.wait(), 30)
+    await asyncio.wait_for(listener.changed.wait(), TIMEOUT_S)
     assert listener.tokens == [1]
     await writer.stop()
 
@@ -261,7 +262,7 @@ async def test_unstarted_writer_stops_immediately() -> None:
     disk = FakeDisk()
     writer = DiskWriter(disk, None)
     submit_batches(disk, writer, [1])
-    async with asyncio.timeout(120):
+    async with asyncio.timeout(TIMEOUT_S):
         await writer.stop()
     assert disk.log == [], "nobody was there to write it"
 

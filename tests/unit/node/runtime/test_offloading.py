@@ -1,12 +1,12 @@
 """Tests that verifier processes speed up large jobs but are never needed for a node to work."""
 
-import asyncio
 import os
 import signal
 import subprocess
 import sys
 from collections.abc import Sequence
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.network.wire.ids import BodyId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.events import BodyVerdict, InvalidBody
@@ -39,9 +39,7 @@ async def test_large_jobs_use_workers_and_fall_back_to_inline_execution() -> Non
         assert (
             await get_checker_pid(verifiers, HANDOFF_MIN) == os.getpid()
         )  # the worker is starting
-        async with asyncio.timeout(60):
-            while not verifiers.has_workers:
-                await asyncio.sleep(0.02)
+        await wait_until_async(lambda: verifiers.has_workers)
         worker_pid = await get_checker_pid(verifiers, HANDOFF_MIN)
         assert worker_pid != os.getpid()
         assert await get_checker_pid(verifiers, HANDOFF_MIN - 1) == os.getpid()
@@ -65,6 +63,6 @@ def test_workers_exit_when_node_is_killed() -> None:
     )
     # The worker inherits the pipes, so they close only when it has exited too.
     result = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, timeout=60, check=False
+        [sys.executable, "-c", program], capture_output=True, timeout=TIMEOUT_S, check=False
     )
     assert result.returncode == -signal.SIGKILL, result.stderr

@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
 from structlog.testing import capture_logs
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.background_tasks import start_background_task
 from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.network.transport.tls import create_tls_identity, spki_hash
@@ -464,7 +465,7 @@ def test_failed_build_leaves_no_watchdog_thread():
         run_process(build, lambda: None, 0.0)
     watchers = [thread for thread in threading.enumerate() if thread.name == "end"]
     for thread in watchers:
-        thread.join(10)
+        thread.join(TIMEOUT_S)
     assert not any(thread.is_alive() for thread in watchers)
 
 

@@ -9,6 +9,7 @@ import threading
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.server.process.log_writer import QUEUE_BYTES_MAX, LogOutput
 
 
@@ -114,7 +115,7 @@ def test_exit_code_is_kept_when_output_is_blocked_or_closed(reads: bool) -> None
     if not reads:
         os.close(read_fd)
     try:
-        assert process.wait(60) == 70
+        assert process.wait(TIMEOUT_S) == 70
     finally:
         process.kill()
         if reads:
@@ -136,7 +137,7 @@ class Late:
 late = Late()
 """
     result = subprocess.run(
-        [sys.executable, "-c", program], capture_output=True, timeout=60, check=True
+        [sys.executable, "-c", program], capture_output=True, timeout=TIMEOUT_S, check=True
     )
     assert result.stdout == b"ended\n"
 

@@ -10,6 +10,7 @@ from threading import Semaphore, Thread
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.server.ratelimit import redis_quotas
@@ -137,7 +138,7 @@ def test_redis_that_refuses_writes_is_treated_as_unavailable(
         port = server.server_address[1]
         counter = RedisCounter(redis_address(f"redis://127.0.0.1:{port}/0", Path()), "1")
         for _ in range(3):  # the third attempt starts only after the first has been evaluated
-            assert server.tried.acquire(timeout=60)  # type: ignore[attr-defined]
+            assert server.tried.acquire(timeout=TIMEOUT_S)  # type: ignore[attr-defined]
             assert not counter.is_available
             assert counter.take("alder", 100, 1, 1) is None
         counter._disconnected.clear()  # stop its thread from retrying a port that a later test may use

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 from sqlalchemy import delete, text
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.services.books.compliance.screening.requests import (
     ScreeningRequest,
@@ -29,7 +30,6 @@ from tests.books.postgres import server, url
 __all__ = ["server", "url"]
 
 NEVER_S = 3_600
-DEADLINE_S = 60
 
 
 @asynccontextmanager
@@ -47,7 +47,7 @@ async def open_pair(url):
 
 
 async def expect_wakeup(watch):
-    await asyncio.wait_for(watch.wait(NEVER_S), DEADLINE_S)
+    await asyncio.wait_for(watch.wait(NEVER_S), TIMEOUT_S)
 
 
 async def list_published_topics(writer, reader, *works):
@@ -119,7 +119,7 @@ async def test_busy_watcher_returns_once_per_interval(monkeypatch):
         for _ in range(2):
             watch.wake()
             await watch.wait(interval_s=NEVER_S)
-    assert pauses_s == [0, pytest.approx(NEVER_S, abs=DEADLINE_S)]
+    assert pauses_s == [0, pytest.approx(NEVER_S, abs=TIMEOUT_S)]
 
 
 async def test_watcher_polls_without_inotify(tmp_path, monkeypatch):
@@ -153,8 +153,7 @@ async def test_release_wakes_a_standby(server, monkeypatch):
         holder, standby = Lease(first, "job", NEVER_S), Lease(second, "job")
         assert await holder.try_acquire()
         takeover = asyncio.create_task(standby.run_while_held(lambda: asyncio.sleep(0, "ran")))
-        async with asyncio.timeout(DEADLINE_S):
-            while not second._changes.waiting:
-                await asyncio.sleep(0.01)
+        async with asyncio.timeout(TIMEOUT_S):
+            await wait_until_async(lambda: second._changes.waiting)
             await holder.release()
             assert await takeover == "ran"

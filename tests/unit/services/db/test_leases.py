@@ -4,12 +4,12 @@ import asyncio
 import signal
 import subprocess
 import sys
-import time
 from contextlib import asynccontextmanager
 
 import pytest
 from sqlalchemy import text, update
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.services.db import leases, session_monitor
 from tallystick.services.db.changes import Watch
@@ -71,7 +71,7 @@ async def running(lease, events):
 
     task = asyncio.create_task(lease.run_while_held(work))
     try:
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(TIMEOUT_S):
             yield
     finally:
         await cancel_and_wait(task)
@@ -179,10 +179,8 @@ async def test_busy_process_keeps_its_locks_and_frozen_process_loses_them(postgr
             assert await asyncio.to_thread(holder.stdout.readline) == b"alive\n"
             assert not await standby.try_acquire()
             holder.send_signal(signal.SIGSTOP)
-            deadline_s = time.monotonic() + 40  # before the server's idle timeout
-            while not await standby.try_acquire():
-                assert time.monotonic() < deadline_s
-                await asyncio.sleep(0.2)
+            before_idle_timeout_s = 40  # the server itself ends the session later
+            await wait_until_async(standby.try_acquire, timeout_s=before_idle_timeout_s)
         finally:
             holder.kill()
 

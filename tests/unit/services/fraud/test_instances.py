@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 from sqlalchemy import func, select
 
+from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.genesis import genesis_hash
@@ -144,8 +145,7 @@ async def test_successor_counts_payments_in_flight_and_predecessor_is_fenced(ser
         await bank.start()
         bank.answers._monitor.active = {ALDER: parse_text(text)}
         lease = Lease(database, "fraud", 0.001)
-        while not await database.write(lease._claim):
-            await asyncio.sleep(0.01)
+        await wait_until_async(lambda: database.write(lease._claim))
         await bank.stream.take_over(lease.check_held)
         await bank.catch_up()
         return bank.answers

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 from sqlalchemy import delete, select
 
+from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.database.store.fraud_dispositions import (
@@ -116,9 +117,12 @@ async def test_service_recreates_alerts_lost_in_restore(ledger, config, monkeypa
     monkeypatch.setattr("tallystick.services.fraud.stream_scorer.HEALTH_REPORT_INTERVAL_S", 0)
     task = asyncio.create_task(service.serve_fraud(config, books, None, lambda _: None))
     for _ in range(2):
-        while not (alerts := await read_alerts(books)):
+
+        async def read_alerts_while_running():
             assert not task.done(), task.exception()
-            await asyncio.sleep(0.01)
+            return await read_alerts(books)
+
+        alerts = await wait_until_async(read_alerts_while_running)
         assert alerts == expected
         await books.database.write(
             lambda connection: [

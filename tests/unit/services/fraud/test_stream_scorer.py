@@ -8,6 +8,7 @@ import json
 import pytest
 from sqlalchemy import delete, update
 
+from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import NewAsset
@@ -207,9 +208,11 @@ async def test_rolled_back_model_is_deactivated_even_if_previous_model_is_missin
 
 async def test_lost_results_are_rescored_by_running_service(bank, tmp_path, monkeypatch):
     async def wait_for_alert():
-        while outcome_position(last_outcome) not in await bank.read_alerts():
+        async def has_alert():
             assert not task.done()
-            await asyncio.sleep(0.01)
+            return outcome_position(last_outcome) in await bank.read_alerts()
+
+        await wait_until_async(has_alert)
 
     def delete_results(connection):
         for table in (NOTICES, SCORED_RANGES):
@@ -236,9 +239,12 @@ async def test_service_saves_state_on_shutdown(bank, tmp_path, monkeypatch):
     monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
     config = ModelApprovers(tmp_path).config
     task = asyncio.create_task(service.serve_fraud(config, bank.books, None, lambda _: None))
-    while await bank.books.database.read(read_last_health_report) is None:
+
+    async def has_reported_health():
         assert not task.done()
-        await asyncio.sleep(0.01)
+        return await bank.books.database.read(read_last_health_report) is not None
+
+    await wait_until_async(has_reported_health)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
 from tallystick.services.db.connections import open_database
 from tallystick.services.iso import scheduler, worker
@@ -318,7 +319,7 @@ async def test_slow_batches_do_not_delay_later_payments(bank, monkeypatch, batch
 
     bank.payments.pay = hang
     task = asyncio.create_task(bank.worker.run())
-    async with asyncio.timeout(120):
+    async with asyncio.timeout(TIMEOUT_S):
         for uetr in make_uetrs(6):
             await bank.take(payment_xml(uetr))
             await started.get()

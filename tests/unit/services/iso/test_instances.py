@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
 from tallystick.services.db.connections import open_database
 from tallystick.services.iso import monitor, worker
@@ -260,7 +261,7 @@ async def test_slow_batch_makes_an_instance_notice_that_no_node_responds(instanc
     checks = monitor.Monitor(first.database, wallet, first.worker, first.intake, int)
     task = asyncio.create_task(checks._watch_nodes())
     first.worker._ordinary.start([1], -math.inf)
-    async with asyncio.timeout(60):
+    async with asyncio.timeout(TIMEOUT_S):
         for is_cut_off in (True, False):
             while first.worker.is_cut_off != is_cut_off:
                 await asyncio.sleep(0)

@@ -5,6 +5,7 @@ import math
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.db.connections import open_database
@@ -108,7 +109,7 @@ async def batches(gateway, monkeypatch):
 
 async def test_messages_collect_until_the_previous_batch_has_outcomes(gateway, batches):
     first, *others = map(payment_xml, make_uetrs(4))
-    async with asyncio.timeout(120):
+    async with asyncio.timeout(TIMEOUT_S):
         await post(gateway, first)
         _, status = await batches.get()
         for text in others:
@@ -125,7 +126,7 @@ async def test_urgent_payment_and_its_retry_pass_a_full_worker(
     monkeypatch.setattr(worker, "FIRST_RECHECK_MS", 0)
     uetr, *others = make_uetrs(7)
     urgent, bulk = build_instant(uetr, gateway.now_ms), list(map(payment_xml, others))
-    async with asyncio.timeout(120):
+    async with asyncio.timeout(TIMEOUT_S):
         gateway.worker.accept(await gateway.take(*bulk[:2]))
         await batches.get()
         gateway.worker.accept(await gateway.take(*bulk[2:-1]))
@@ -150,7 +151,7 @@ async def test_backlog_runs_in_fewer_and_smaller_batches_after_an_urgent_payment
         monkeypatch.setattr(scheduler, name, value)
     monkeypatch.setattr(worker, "YIELD_S", 600)
     first, second, *others = make_uetrs(18)
-    async with asyncio.timeout(120):
+    async with asyncio.timeout(TIMEOUT_S):
         gateway.worker.accept(await gateway.take(*map(payment_xml, others)))
         for uetr, sizes in (first, [4, 4, 1]), (second, [2, 1]):
             running = [await batches.get() for _ in sizes[1:]]

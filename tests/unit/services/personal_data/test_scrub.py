@@ -11,6 +11,7 @@ from threading import Event
 import pytest
 from sqlalchemy import select, text
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
 from tallystick.services.personal_data import key_database, person_keys
 from tallystick.services.personal_data.key_database import open_key_database
@@ -156,7 +157,7 @@ def test_close_ends_transactions_that_other_threads_wait_for(server):
 
     with ThreadPoolExecutor() as pool:
         reader = pool.submit(keys.read, sleep)
-        assert has_started.wait(60)
+        assert has_started.wait(TIMEOUT_S)
         keys.close()
         with pytest.raises(CancelledError):
             reader.result()

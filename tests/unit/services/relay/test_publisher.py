@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
 from tallystick.services.books.database.view_models import AsOf
@@ -173,21 +174,16 @@ async def test_replaced_relay_stands_by_and_takes_over_again(tmp_path) -> None:
     first.retry_delay_s = first.poll_interval_s = 0.01
     task = asyncio.create_task(run_with_standbys(first, Lease(database, "relay", 0.3)))
 
-    async def wait_until(condition) -> None:
-        async with asyncio.timeout(60):
-            while not condition():
-                await asyncio.sleep(0.01)
-
-    await wait_until(lambda: kafka.ids)
+    await wait_until_async(lambda: kafka.ids)
     other_lease = Lease(database, "relay", 600)
     assert await other_lease.try_acquire()
-    await wait_until(lambda: first.progress.is_standby and not first.progress.blocked_reason)
+    await wait_until_async(lambda: first.progress.is_standby and not first.progress.blocked_reason)
     second = make_relay(
         kafka, source=FakeSource(height=20), owner=replace(IDENTITY, relay="second")
     )
     await run_with_standbys(second, other_lease, once=True)
     first.source.height = BLOCKS
-    await wait_until(lambda: len(kafka.ids) >= len(EVENT_IDS))
+    await wait_until_async(lambda: len(kafka.ids) >= len(EVENT_IDS))
     first.ending.set()
     await task
     await database.close()

@@ -187,13 +187,13 @@ from tallystick.testing import free_base_port
 def test_two_workers_ship_once_and_not_again_after_a_refund_and_a_restore(tallystick_network, tmp_path):
     tallystick_network.raise_level()
     tallystick_network.start_books()
-    asyncio.run(asyncio.wait_for(sell(tallystick_network, tmp_path), 120))
+    asyncio.run(asyncio.wait_for(sell(tallystick_network, tmp_path), TIMEOUT_S))
 
 
 def test_a_rejected_refund_is_not_retried_and_the_page_survives_an_outage(tallystick_network, tmp_path):
     tallystick_network.raise_level()
     tallystick_network.start_books()
-    asyncio.run(asyncio.wait_for(fail(tallystick_network, tmp_path), 120))
+    asyncio.run(asyncio.wait_for(fail(tallystick_network, tmp_path), TIMEOUT_S))
 
 
 async def fail(network, home):

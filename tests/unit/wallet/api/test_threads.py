@@ -12,6 +12,7 @@ from decimal import Decimal
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner, Settled
 from tallystick.errors import Closed, OutcomeUnknown, WalletError
 from tallystick.testing import RunningNetwork, running_network
@@ -138,7 +139,9 @@ def run_script(script: str, *args: object) -> str:
     output.
     """
     command = [sys.executable, "-c", script, *map(str, args)]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
+    result = subprocess.run(
+        command, capture_output=True, text=True, timeout=2 * TIMEOUT_S, check=False
+    )
     assert (result.returncode, result.stderr) == (0, "")
     return result.stdout.strip()
 

@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.cli.wallet_support import output, submission
 from tallystick.network.wire.transactions.codec import decode
 from tests.unit.wallet.cli_harness import LONG_TIMEOUT_SCRIPT, CliHarness, write_signed_approval
@@ -213,7 +214,7 @@ def test_signal_during_send_reports_transaction_id(
     program = SIGINT_PREAMBLE.format(ctrl_c=ctrl_c) + LONG_TIMEOUT_SCRIPT
     args = [sys.executable, "-c", program, "pay", wallet_cli.creditor, "4.00", "USD"]
     with subprocess.Popen(args, env=env, stderr=subprocess.PIPE, text=True) as process:
-        assert submitted.wait(60)
+        assert submitted.wait(TIMEOUT_S)
         process.send_signal(request_)
         stderr = process.communicate()[1]
     assert process.returncode == 3, stderr

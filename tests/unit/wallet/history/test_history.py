@@ -10,6 +10,7 @@ from decimal import Decimal
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.cli.account.history import _print_history, format_entry_line
 from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
@@ -156,7 +157,7 @@ async def test_incoming_stream_yields_payment_with_verified_receipt(alice, harne
         )
         harness.index_new_blocks()
 
-    async with alice.incoming() as payments, asyncio.timeout(120):
+    async with alice.incoming() as payments, asyncio.timeout(TIMEOUT_S):
         await asyncio.to_thread(pay)
         payment = await anext(payments)
     assert (payment.moved, payment.asset, payment.counterparty) == (
@@ -174,7 +175,7 @@ async def test_incoming_stream_resumes_from_cursor_without_gaps(harness, alice):
     ]
     received_ids, cursor = [], "0-0"
     while len(received_ids) < len(incoming):  # resume from the saved cursor each time
-        async with asyncio.timeout(120):
+        async with asyncio.timeout(TIMEOUT_S):
             payments = alice.incoming(after=cursor)
             payment = await anext(payments)
             await payments.aclose()
@@ -196,7 +197,7 @@ async def test_initial_cursor_does_not_miss_first_payment(harness, day, alice):
         harness.index_new_blocks()
 
     await asyncio.to_thread(pay)
-    async with alice.incoming(after=cursor) as payments, asyncio.timeout(120):
+    async with alice.incoming(after=cursor) as payments, asyncio.timeout(TIMEOUT_S):
         payment = await anext(payments)
         assert (payment.moved, payments.place) == (Decimal("3.00"), payment.place)
 
@@ -205,7 +206,7 @@ async def test_incoming_stream_from_cursor_zero_starts_at_first_payment(alice):
     first = next(
         entry for entry in await alice.history(limit=99, newest_first=False) if entry.moved > 0
     )
-    async with alice.incoming(after="0") as payments, asyncio.timeout(120):
+    async with alice.incoming(after="0") as payments, asyncio.timeout(TIMEOUT_S):
         assert (await anext(payments)).id == first.id
 
 

@@ -4,9 +4,9 @@ digest.
 
 import subprocess
 import sys
-import time
 from pathlib import Path
 
+from localnet.waiting import wait_until
 from tallystick.testing import running_network
 from tests.unit.wallet.cli_harness import LONG_TIMEOUT_SCRIPT
 
@@ -35,8 +35,7 @@ def test_history_shows_payer_references(tmp_path: Path) -> None:
             result = subprocess.run(command, capture_output=True, text=True, check=False)
             assert result.returncode == 0, result.stdout + result.stderr
         with network.blocking_wallet("bank-a") as bank:
-            deadline = time.monotonic() + 120
-            while len(entries := bank.history()) < 4 and time.monotonic() < deadline:
-                time.sleep(0.1)  # the books service lags slightly
+            wait_until(lambda: len(bank.history()) >= 4)
+            entries = bank.history()
             *payments, _funded = entries
             assert {entry.reference for entry in payments} == {"Miete März 7", "0002", "Invoice 77"}

@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, utils
 from typer.testing import CliRunner
 
+from localnet.waiting import TIMEOUT_S
 from servers.softhsm import SoftHsm
 from tallystick import ExternalSigner, LocalSigner, open_signer
 from tallystick.cli.keys.commands import app
@@ -198,7 +199,7 @@ async def test_slow_signer_does_not_block_the_event_loop() -> None:
 
     def sign_after_the_loop_ran(digest: bytes) -> bytes:
         loop.call_soon_threadsafe(loop_ran.set)
-        assert loop_ran.wait(30)
+        assert loop_ran.wait(TIMEOUT_S)
         return LOCAL.sign(digest)
 
     signer = ExternalSigner(LOCAL.key, sign_after_the_loop_ran, "the vault")

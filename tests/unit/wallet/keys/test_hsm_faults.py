@@ -4,12 +4,12 @@ import ctypes
 import os
 import shutil
 import subprocess
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
+from localnet.waiting import wait_until
 from servers import softhsm
 from tallystick import open_signer
 from tallystick.common.errors import OperationalError
@@ -136,8 +136,7 @@ def test_other_threads_run_while_the_module_finalizes(device):
     device["session_error"], device["finalize_stage"] = DEVICE_ERROR, 1
     with ThreadPoolExecutor(1) as executor:
         signature = executor.submit(signer.sign, DIGEST)
-        while device["finalize_stage"] != 2 and not signature.done():
-            time.sleep(0.01)
+        wait_until(lambda: device["finalize_stage"] == 2 or signature.done())
         device["finalize_stage"] = 0  # the module recovers only if this happens during the call
         assert signature.result()
 

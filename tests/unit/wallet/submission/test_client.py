@@ -11,6 +11,7 @@ import msgspec
 import pytest
 from aiohttp import web
 
+from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.wire.reason_codes import RejectReason
@@ -745,8 +746,7 @@ async def test_closing_wallet_during_payment_gives_unknown_outcome(
 ) -> None:
     wallet = await fake_cluster.start(reply_received)
     payment = asyncio.create_task(wallet.pay(fake_cluster.creditor, "4.00", "USD"))
-    while not fake_cluster.submitted:
-        await asyncio.sleep(0.01)
+    await wait_until_async(lambda: fake_cluster.submitted)
     await wallet.close()
     with pytest.raises(OutcomeUnknown):
         await payment
@@ -809,8 +809,7 @@ async def test_slow_node_is_avoided_for_later_payments(fake_cluster: FakeCluster
     clock = wallet.endpoints._clock_s = ManualClock()
 
     first = asyncio.create_task(wallet.pay(fake_cluster.creditor, "4.00", "USD"))
-    while not fake_cluster.nodes[0].asked:
-        await asyncio.sleep(0.01)
+    await wait_until_async(lambda: fake_cluster.nodes[0].asked)
     clock.now_s += 3.0
     released.set()
     assert isinstance(await first, Settled)

@@ -4,14 +4,13 @@ survives power failures and does not interrupt settlement.
 
 import asyncio
 import threading
-import time
-from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
 
+from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.consensus.pbft.messages import Decided
 from tallystick.network.wire.bounds import PIPELINE_MAX
@@ -238,12 +237,6 @@ def test_id_reused_before_pruning_stays_reserved(
 # -- the background task --
 
 
-async def wait_until(done: Callable[[], bool]) -> None:
-    async with asyncio.timeout(120):
-        while not done():
-            await asyncio.sleep(0)
-
-
 def make_deletions(number: int) -> PendingDeletions:
     return PendingDeletions(number, [{bytes([number]): None}, {}], is_last=True)
 
@@ -273,7 +266,7 @@ def test_pruner_deletes_in_order_and_retries_errors(
             next_deletions, lambda pairs, read_at: deleted.append((pairs, read_at)), 0.0
         )
         await service.start()
-        await wait_until(lambda: len(deleted) == 4)
+        await wait_until_async(lambda: len(deleted) == 4)
         await service.stop()
 
     asyncio.run(run_pruner())
@@ -307,12 +300,12 @@ def test_stop_waits_for_database_reader() -> None:
 
     def next_deletions() -> None:
         reading.set()
-        assert resume.wait(120)
+        assert resume.wait(TIMEOUT_S)
 
     async def run_pruner() -> None:
         service = Pruner(next_deletions, lambda pairs, read_at: None, 0.0)
         await service.start()
-        await wait_until(reading.is_set)
+        await wait_until_async(reading.is_set)
         stop_task = asyncio.create_task(service.stop())
         await asyncio.sleep(0)
         assert not stop_task.done()
@@ -347,10 +340,8 @@ def test_node_with_archive_setting_prunes_old_blocks(tmp_path: Path) -> None:
         token = network.token("central-bank")
         issue_with_retry(network, token, 1)
         path = f"/v1/receipts/{network.root_account(1).hex()}/{(1).to_bytes(32, 'big').hex()}"
-        deadline = time.monotonic() + 120
-        while (response := network.edge.call("GET", path, token=token)).status == 200:
-            assert time.monotonic() < deadline
-            time.sleep(0.05)
+        wait_until(lambda: network.edge.call("GET", path, token=token).status != 200)
+        response = network.edge.call("GET", path, token=token)
         assert (response.status, response.code) == (410, "BELOW_SNAPSHOT")
         issue_with_retry(network, token, 2)
     assert bytes(network.root_account(1)) not in b"".join(

@@ -10,6 +10,7 @@ import pytest
 import trustme
 from aiohttp import web
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.webhooks import delivery, subscriptions
 from tests.books.harness import BooksHarness
@@ -141,13 +142,13 @@ def test_webhook_receives_own_payments_until_removed(harness, day, webhook_recei
     assert call_api(harness, "POST", f"/v1/webhooks/{webhook_number}/test", token).document[
         "arrived"
     ]
-    assert webhook_receiver.told.get(timeout=120)["type"] == "test"
+    assert webhook_receiver.told.get(timeout=TIMEOUT_S)["type"] == "test"
     day.fake_ledger.seal(
         day.fake_ledger.make_transfer(day.alice, day.carol, 3_00),
         day.fake_ledger.make_transfer(day.alice, day.bob, 4_00),
     )
     harness.index_new_blocks()
-    event = webhook_receiver.told.get(timeout=120)
+    event = webhook_receiver.told.get(timeout=TIMEOUT_S)
     assert event["type"] == "payment"
     assert (event["data"]["moved_minor"], event["data"]["account"]) == (
         "400",
@@ -238,7 +239,7 @@ def test_abandoned_event_is_counted_and_can_be_redelivered(harness, day, webhook
         ]
         == 1
     )
-    assert webhook_receiver.told.get(timeout=120)["data"]["place"] == payment["place"]
+    assert webhook_receiver.told.get(timeout=TIMEOUT_S)["data"]["place"] == payment["place"]
     assert read_given_up_metric() == ["0.0"]
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import sqlite3
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -13,6 +12,7 @@ from sqlalchemy import Connection, text
 from sqlalchemy.exc import DBAPIError
 from structlog.testing import capture_logs
 
+from localnet.waiting import wait_until, wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.services.db.connections import (
     Database,
@@ -84,8 +84,7 @@ async def test_only_durable_writes_use_synchronous_commit(url: str) -> None:
 def without_standby(server: Server) -> Iterator[None]:
     server.sql("alter system set synchronous_standby_names = 'away'")
     server.sql("select pg_reload_conf()")
-    while server.sql("show synchronous_standby_names") != "away":
-        time.sleep(0.01)
+    wait_until(lambda: server.sql("show synchronous_standby_names") == "away")
     server.sql("checkpoint")  # commits wait only after the checkpointer has also read the setting
     try:
         yield
@@ -96,9 +95,11 @@ def without_standby(server: Server) -> Iterator[None]:
 
 async def wait_for_waiting_commits(database: Database, count: int) -> None:
     query = "select count(*) from pg_stat_activity where wait_event = 'SyncRep'"
-    async with asyncio.timeout(60):
-        while await database.read(run_sql, query) != [(count,)]:
-            await asyncio.sleep(0.01)
+
+    async def are_commits_waiting():
+        return await database.read(run_sql, query) == [(count,)]
+
+    await wait_until_async(are_commits_waiting)
 
 
 async def test_cancelled_key_write_stays_hidden_until_replicated(server: Server) -> None:
@@ -138,8 +139,11 @@ async def test_only_durable_writes_wait_for_standby(server: Server, is_cancelled
         assert durable_write.done() == is_cancelled
     await asyncio.wait([durable_write])
     assert is_cancelled or durable_write.exception() is None
-    while len(await database.read(run_sql, "select words from notes")) != 2:
-        await asyncio.sleep(0.01)
+
+    async def has_both_notes():
+        return len(await database.read(run_sql, "select words from notes")) == 2
+
+    await wait_until_async(has_both_notes)
     await database.close()
 
 
@@ -163,8 +167,7 @@ async def test_startup_waits_for_unreachable_database(server: Server) -> None:
     server.stop()
     with capture_logs() as logs:
         task = asyncio.create_task(write_when_reachable(database, run_sql, "select 1"))
-        while not logs and not task.done():
-            await asyncio.sleep(0.01)
+        await wait_until_async(lambda: logs or task.done())
         server.start()  # before any assertion, because later tests share this server
         assert logs[0]["event"] == "waiting for the database"
         assert await task == [(1,)]

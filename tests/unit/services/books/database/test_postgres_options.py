@@ -2,7 +2,6 @@
 
 import socket
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from shutil import which
@@ -16,6 +15,7 @@ from asyncpg.exceptions import (
 from sqlalchemy import Connection, select, text
 from sqlalchemy.exc import InternalError
 
+from localnet.waiting import wait_until
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.database.store import payment_references
@@ -106,13 +106,12 @@ def run_pgbouncer(server: Server, settings: str) -> Iterator[int]:
         ["pgbouncer", "-q", config_path], stderr=subprocess.DEVNULL, **server._user_kwargs
     ) as process:
         try:
-            while True:
-                try:
-                    socket.create_connection(("127.0.0.1", port)).close()
-                    break
-                except ConnectionRefusedError:
-                    assert process.poll() is None
-                    time.sleep(0.02)
+
+            def connect():
+                assert process.poll() is None
+                return socket.create_connection(("127.0.0.1", port))
+
+            wait_until(connect, ignoring=ConnectionRefusedError).close()
             yield port
         finally:
             process.terminate()

@@ -17,6 +17,7 @@ from alembic.runtime.migration import MigrationContext
 from sqlalchemy import insert, inspect, select, text
 
 import tallystick.services
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.backup.key_reconciliation import prepare_databases
 from tallystick.services.books.database.read_snapshot import Books
@@ -157,7 +158,7 @@ async def test_blocked_migration_lets_other_transactions_pass(server, tmp_path, 
     monkeypatch.setattr(migration_runner, "MIGRATIONS", scripts)
     monkeypatch.setattr(migration_runner, "RETRY_DELAY_S", 0.1)
     backup = await connect(url, "read-write", {})
-    async with asyncio.timeout(60), backup.transaction():
+    async with asyncio.timeout(TIMEOUT_S), backup.transaction():
         await backup.execute("LOCK notes IN ACCESS SHARE MODE")
         migration = asyncio.create_task(database.write(migrate))
         while not await backup.fetchval("SELECT count(*) FROM pg_locks WHERE NOT granted"):

@@ -1,6 +1,7 @@
 """Runs a block follower against fake nodes, and checks what it stores."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -8,6 +9,7 @@ from functools import cache
 
 from sqlalchemy import Connection, select
 
+from localnet.waiting import wait_until_async
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.node.core.replica import Replica
 from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
@@ -21,9 +23,6 @@ from tests.books.block_ranges import build_range_response
 from tests.books.ledgers import FakeLedger
 from tests.unit.node.core.epoch_network import EpochNetwork, settle_transaction
 
-TIMEOUT_S = 60.0
-"""A generous timeout. No step should take a tenth of it."""
-
 
 @dataclass
 class HonestNode:
@@ -35,8 +34,10 @@ class HonestNode:
 
     async def blocks(self, first: int, wait_ms: int) -> BlockRangeResponse:
         self.asked.append(first)
-        while wait_ms and self.fake_ledger.ledger.height < first:
-            await asyncio.sleep(0.01)
+        if wait_ms:
+            await wait_until_async(
+                lambda: self.fake_ledger.ledger.height >= first, timeout_s=math.inf
+            )
         return build_range_response(self.fake_ledger, first)
 
 
@@ -60,15 +61,14 @@ def read_height(connection: Connection) -> int:
 
 
 async def wait_for_height(database: Database, target_height: int) -> None:
-    async with asyncio.timeout(TIMEOUT_S):
-        while await database.read(read_height) < target_height:
-            await asyncio.sleep(0.01)
+    async def has_height():
+        return await database.read(read_height) >= target_height
+
+    await wait_until_async(has_height)
 
 
 async def wait_for_alert(database: Database, kind: BooksAlertKind) -> str:
-    async with asyncio.timeout(TIMEOUT_S):
-        while not (alerts := await database.read(list_open_alerts_of_kind, kind)):
-            await asyncio.sleep(0.01)
+    alerts = await wait_until_async(lambda: database.read(list_open_alerts_of_kind, kind))
     return next(iter(alerts.values()))
 
 

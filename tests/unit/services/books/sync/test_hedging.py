@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from msgspec import Raw
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.network.wire.ids import Height
 from tallystick.services.books.sync.node_selection import NodeSelector
@@ -37,7 +38,7 @@ async def test_requests_to_unresponsive_nodes_are_hedged_and_nodes_are_then_avoi
     assert (await selector.fetch_blocks(1, 0)).sender.name == "a"
     a.responsive.clear()
     b.responsive.clear()
-    assert (await asyncio.wait_for(selector.fetch_blocks(2, 0), 30)).sender.name == "c"
+    assert (await asyncio.wait_for(selector.fetch_blocks(2, 0), TIMEOUT_S)).sender.name == "c"
     assert (a.pending, b.pending) == (0, 0)
     a.responsive.set()
     assert (await selector.fetch_blocks(3, 0)).sender.name == "c"

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 from sqlalchemy import delete, insert, select, text
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.cli.compliance.checks import _BankChecks
 from tallystick.network.iso20022.values import Original, PaymentIds
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -239,7 +240,7 @@ def test_promotion_is_recorded_without_deadlocking_another_services_reopening(tm
         await gateway.database.write(witness.check)
 
     async def race():
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(TIMEOUT_S):
             await asyncio.gather(gateway.database.write(reopen), check())
 
     with open_receiving_bank(tmp_path, server.create_database()) as gateway:

@@ -8,6 +8,7 @@ import pytest
 import trustme
 from aiohttp import web
 
+from localnet.waiting import wait_until_async
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition
@@ -36,7 +37,6 @@ class FakeWebhookReceiver:
         self.status = 200
         self.headers = {"Location": "/elsewhere"}
         self.told, self.refused = [], 0
-        self.changed = asyncio.Condition()
 
     async def handle(self, request):
         body = await request.read()
@@ -48,17 +48,11 @@ class FakeWebhookReceiver:
             "webhook-signature"
         ]
         assert request.headers["webhook-signature"] == signature
-        async with self.changed:
-            if self.status == 200:
-                self.told.append((event_id, json.loads(body)["n"]))
-            else:
-                self.refused += 1
-            self.changed.notify_all()
+        if self.status == 200:
+            self.told.append((event_id, json.loads(body)["n"]))
+        else:
+            self.refused += 1
         return web.Response(status=self.status, headers=self.headers)
-
-    async def until(self, true):
-        async with self.changed, asyncio.timeout(120):
-            await self.changed.wait_for(true)
 
 
 class FakeEventSource:
@@ -135,7 +129,7 @@ async def test_every_event_is_delivered_once_without_failures(database, vault, r
     await add_webhook(database, vault, receiver)
     worker = make_worker(database, vault, receiver, FakeEventSource(70))
     await worker.start()
-    await receiver.until(lambda: len(receiver.told) >= 70)
+    await wait_until_async(lambda: len(receiver.told) >= 70)
     await worker.stop()
     assert sorted(number for _, number in receiver.told) == list(range(1, 71))
     assert ("7-0-1", 7) in receiver.told
@@ -147,11 +141,11 @@ async def test_failed_deliveries_are_stored_and_retried(database, vault, receive
     receiver.status, now_ms = status, [1_000]
     worker = make_worker(database, vault, receiver, FakeEventSource(3), lambda: now_ms[0])
     await worker.start()
-    async with asyncio.timeout(120):
-        while (
-            len(await list_undelivered(database, vault, webhook)) < 3
-        ):  # the worker stores it slightly later
-            await asyncio.sleep(0.01)
+
+    async def has_three_undelivered():
+        return len(await list_undelivered(database, vault, webhook)) >= 3
+
+    await wait_until_async(has_three_undelivered)
     await worker.stop()
     undelivered = await list_undelivered(database, vault, webhook)
     assert [(delivery.position >> 20, delivery.why) for delivery in undelivered] == [
@@ -160,9 +154,11 @@ async def test_failed_deliveries_are_stored_and_retried(database, vault, receive
     receiver.status, now_ms[0] = 200, 1_000 + 5_001
     worker = make_worker(database, vault, receiver, FakeEventSource(3), lambda: now_ms[0])
     await worker.start()
-    async with asyncio.timeout(120):
-        while await list_undelivered(database, vault, webhook):
-            await asyncio.sleep(0.01)
+
+    async def is_all_delivered():
+        return not await list_undelivered(database, vault, webhook)
+
+    await wait_until_async(is_all_delivered)
     await worker.stop()
     assert sorted(number for _, number in receiver.told) == [1, 2, 3]
 
@@ -190,7 +186,7 @@ async def test_receiver_catches_up_within_half_an_hour_after_day_long_outage(
         database, vault, receiver, FakeEventSource(queue_max + 5), lambda: recovered_ms + 1_800_000
     )
     await worker.start()
-    await receiver.until(lambda: len({name for name, _ in receiver.told}) == queue_max + 5)
+    await wait_until_async(lambda: len({name for name, _ in receiver.told}) == queue_max + 5)
     await worker.stop()
 
 
@@ -215,7 +211,7 @@ async def test_abandoned_delivery_can_be_resent(database, vault, receiver):
     )
     worker = make_worker(database, vault, receiver, FakeEventSource(9))
     await worker.start()
-    await receiver.until(lambda: receiver.told)
+    await wait_until_async(lambda: receiver.told)
     await worker.stop()
     assert receiver.told == [("9-0-1", 9)]
 
@@ -242,7 +238,7 @@ async def test_worker_retries_while_books_are_not_ready(database, vault, receive
     )
     worker = make_worker(database, vault, receiver, BusyEventSource(3))
     await worker.start()
-    await receiver.until(lambda: len(receiver.told) >= 3)
+    await wait_until_async(lambda: len(receiver.told) >= 3)
     await worker.stop()
     assert sorted(number for _, number in receiver.told) == [1, 2, 3]
     assert not loop_errors
@@ -261,7 +257,7 @@ async def test_standby_sends_once_the_other_server_has_released_the_lease(
     await asyncio.sleep(0.6)
     assert not receiver.told
     await other_server.release()
-    await receiver.until(lambda: len(receiver.told) >= 3)
+    await wait_until_async(lambda: len(receiver.told) >= 3)
     await worker.stop()
     assert sorted(number for _, number in receiver.told) == [1, 2, 3]
 
@@ -281,9 +277,7 @@ async def run_first_batch(database, vault, receiver, webhook):
     """Run a worker until it has stored the results of its first batch; return the webhook."""
     worker = make_worker(database, vault, receiver, FakeEventSource(40))
     await worker.start()
-    async with asyncio.timeout(120):
-        while not await list_undelivered(database, vault, webhook):
-            await asyncio.sleep(0.01)
+    await wait_until_async(lambda: list_undelivered(database, vault, webhook))
     await worker.stop()
     return await database.read(subscriptions.get_webhook, vault, BANK, webhook.number)
 
@@ -292,7 +286,7 @@ async def assert_delivers_all(database, vault, receiver, now_ms):
     receiver.status = 200
     worker = make_worker(database, vault, receiver, FakeEventSource(40), lambda: now_ms)
     await worker.start()
-    await receiver.until(lambda: len(receiver.told) >= 40)
+    await wait_until_async(lambda: len(receiver.told) >= 40)
     await worker.stop()
     assert sorted(number for _, number in receiver.told) == list(range(1, 41))
 
@@ -355,13 +349,11 @@ async def test_approval_events_are_retried_and_go_only_to_their_subscribers(
     receiver.secrets, receiver.status, clock = webhook.secrets, 500, [1_000]
     worker = make_worker(database, vault, receiver, Source(0), lambda: clock[0])
     await worker.start()
-    async with asyncio.timeout(120):
-        while not await database.read(
-            subscriptions.list_undelivered, vault, BANK, webhook.number, 9
-        ):
-            await asyncio.sleep(0.02)
+    await wait_until_async(
+        lambda: database.read(subscriptions.list_undelivered, vault, BANK, webhook.number, 9)
+    )
     receiver.status, clock[0] = 200, 7_000
-    await receiver.until(lambda: receiver.told)
+    await wait_until_async(lambda: receiver.told)
     await worker.stop()
     assert (receiver.told, receiver.refused) == ([("approval-7", 7)], 1)
     assert subscriptions.parse_event_id("approval-7") == (7, -1)

@@ -2,6 +2,7 @@
 
 import asyncio
 
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.background_tasks import cancel_and_wait
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
@@ -58,7 +59,7 @@ async def test_idle_delivery_resumes_when_a_message_is_stored(fake_ledger, tmp_p
         await asyncio.wait([idle_wait], timeout=0.1)
         assert not idle_wait.done()
         await alder.sender.hand_over(BIRCH, [make_outbound_payment(fake_ledger, payer, payee)])
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(TIMEOUT_S):
             await idle_wait
             await birch.delivery._wait_for_message()  # the message is still undelivered
 
@@ -145,7 +146,5 @@ async def test_running_delivery_follows_blocks_without_polling(fake_ledger, tmp_
             terms = payer, payee, 1250_75, "EUR", payment.payment
             fake_ledger.seal(fake_ledger.make_transfer(*terms, payload_root=root))
             await birch.index()
-            async with asyncio.timeout(120):
-                while len(birch.received_files()) < number:
-                    await asyncio.sleep(0.01)
+            await wait_until_async(lambda number=number: len(birch.received_files()) >= number)
         await cancel_and_wait(task)
