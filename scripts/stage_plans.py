@@ -60,7 +60,12 @@ KUBERNETES_TESTS = "tests/kubernetes"
 """Tests that share one container image."""
 SANDBOX_TESTS = "tests/sandbox"
 """Tests that share one sandbox: its own, the tutorials and hub certification."""
-APPLICATION_TESTS = ("tests/unit/services", "tests/unit/cli", "tests/unit/wallet")
+APPLICATION_TESTS = (
+    "tests/unit/services",
+    "tests/unit/cli",
+    "tests/unit/deploy",
+    "tests/unit/wallet",
+)
 """About half of the quick unit tests."""
 _NOT_UNIT_TESTS = (
     *CPU_BOUND_TESTS,

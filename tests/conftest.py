@@ -27,6 +27,7 @@ BARE_NAMES = (
     "node",
     "consensus",
     "contracts",
+    "deploy",
     "wallet",
     "network",
     "services",

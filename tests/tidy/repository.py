@@ -11,6 +11,7 @@ PACKAGES = (
     "common",
     "consensus",
     "contracts",
+    "deploy",
     "network",
     "node",
     "server",

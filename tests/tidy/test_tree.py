@@ -15,6 +15,7 @@ PACKAGES = (
     "common",
     "consensus",
     "contracts",
+    "deploy",
     "network",
     "node",
     "server",
@@ -40,7 +41,7 @@ def test_every_package_has_exhaustive_layer_contract() -> None:
         if contract.get("exhaustive")
         for container in contract["containers"]
     }
-    layered = ("network", "node", "server", "services", "wallet")
+    layered = ("cli", "deploy", "network", "node", "server", "services", "wallet")
     assert covered >= {"tallystick", *(f"tallystick.{name}" for name in layered)}
 
 

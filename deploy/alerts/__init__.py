@@ -1,0 +1,1 @@
+"""Alert rules, and generators for the Prometheus, Alertmanager and Grafana files."""

@@ -1,0 +1,1 @@
+"""The ceremony in which separate institutions found a network, and in which a bank joins later."""

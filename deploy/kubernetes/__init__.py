@@ -1,0 +1,1 @@
+"""The Helm chart, and the values and Secrets that a bank's folder gives it."""

@@ -1,0 +1,1 @@
+"""Generates proxy configurations: HAProxy for API clients, and nginx for browsers."""

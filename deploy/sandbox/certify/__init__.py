@@ -1,0 +1,1 @@
+"""Certifies a payment hub by playing scenarios against it in the sandbox."""

@@ -1,0 +1,1 @@
+"""Routine work that a party does at its own site: certificates, token keys and addresses."""

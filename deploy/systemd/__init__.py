@@ -1,0 +1,1 @@
+"""Defines and installs the systemd unit and the system user of each server."""
