@@ -16,9 +16,9 @@ from playwright.sync_api import Page, sync_playwright
 
 from localnet.network import ChildProcess, find_free_ports
 from localnet.waiting import wait_until
-from tallystick.cli.sandbox.layout import PORT_COUNT, Sandbox
-from tallystick.cli.sandbox.trigger_values import LIMITED_IBANS
-from tallystick.cli.sandbox.web_proxy import create_links
+from tallystick.deploy.sandbox.layout import PORT_COUNT, Sandbox
+from tallystick.deploy.sandbox.trigger_values import LIMITED_IBANS
+from tallystick.deploy.sandbox.web_proxy import create_links
 from tallystick.hub import build_iban, build_payment
 from tallystick.hub.samples import CREDITOR, DEBTOR
 

@@ -26,11 +26,15 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from tallystick.cli.bootstrap import network_runner
-from tallystick.cli.bootstrap.network_init import DEFAULT_PARAMETERS, NetworkPlan, create_network
-from tallystick.cli.bootstrap.network_runner import NetworkRunner, limit_logging_to_errors
 from tallystick.common.address import find_loopback
 from tallystick.common.clock import unix_ms
+from tallystick.deploy.local_network import network_runner
+from tallystick.deploy.local_network.network_init import (
+    DEFAULT_PARAMETERS,
+    NetworkPlan,
+    create_network,
+)
+from tallystick.deploy.local_network.network_runner import NetworkRunner, limit_logging_to_errors
 from tallystick.network.transport.listen_socket import bind_socket
 from tallystick.network.wire.genesis import EngineName, Parameters
 

@@ -292,7 +292,7 @@ def run_request(request: bytes, fds: list[int]) -> None:
     if new_session:
         os.setsid()
     if parent_pid:
-        import_module("tallystick.cli.bank.service_process").end_with_parent(parent_pid)
+        import_module("tallystick.deploy.bank.service_process").end_with_parent(parent_pid)
     set_command_line(arguments[:2])
     os.write(reply, b"%d" % os.getpid())
     for fd in fds:

@@ -7,14 +7,14 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.alerts.alert_rule import MANUAL
-from tallystick.cli.alerts.config_folder import (
+from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.output import print_result
+from tallystick.deploy.alerts.alert_rule import MANUAL
+from tallystick.deploy.alerts.config_folder import (
     MonitoringOptions,
     find_metrics_token,
     write_monitoring_config,
 )
-from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import print_result
 
 
 def write_alarms(

@@ -5,10 +5,10 @@ from typing import Final
 
 import typer
 
-from tallystick.cli.founding.exchange import has_format
 from tallystick.cli.wallet_support.output import escape_controls, show_json
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable
+from tallystick.deploy.founding.exchange import has_format
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import BadFile
 
@@ -21,7 +21,7 @@ def is_setup_file(file: Path) -> bool:
 
 def show_or_sign(file: Path, wallet: Wallet, signing: WalletOptions | None, json: bool) -> None:
     """Print the plan. With `signing`, also sign every part of it that needs that key."""
-    from tallystick.cli.bank.setup_approval import SetupApproval
+    from tallystick.deploy.bank.setup_approval import SetupApproval
 
     approval = SetupApproval.read(file, wallet.digester)
     if not json:

@@ -146,7 +146,7 @@ def merge(
     path = files[0]
     try:
         if bank_setup.is_setup_file(path):
-            from tallystick.cli.bank.setup_approval import SetupApproval
+            from tallystick.deploy.bank.setup_approval import SetupApproval
 
             setup = SetupApproval.read(path, wallet.digester)
             for path in files:

@@ -139,8 +139,8 @@ def export_blocks(
     """Export blocks for `books fill-gaps`. The output is unencrypted and contains every bank's
     payments.
     """
-    from tallystick.cli.audit.history_sources import open_history
     from tallystick.node.maintenance.replay import block_export
+    from tallystick.node.maintenance.replay.history_sources import open_history
     from tallystick.node.maintenance.replay.problems import ReplayError
 
     if last < first:

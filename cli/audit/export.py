@@ -10,11 +10,7 @@ from tempfile import gettempdir
 
 import typer
 
-from tallystick.cli.audit.history_sources import open_history
-from tallystick.cli.audit.node_blocks import ChainedBlockSource
-from tallystick.cli.ledger.ledger_source import load_keys, load_node_keys, read_genesis
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.clock import unix_ms
@@ -22,9 +18,13 @@ from tallystick.common.errors import OperationalError
 from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.maintenance.export.manifest import Manifest
 from tallystick.node.maintenance.export.mismatch import Mismatch
+from tallystick.node.maintenance.export.node_blocks import ChainedBlockSource
 from tallystick.node.maintenance.export.tables import utc_date
+from tallystick.node.maintenance.ledger_source import load_keys, load_node_keys, read_genesis
+from tallystick.node.maintenance.node_client import NodeClient
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.replay.history import History
+from tallystick.node.maintenance.replay.history_sources import open_history
 from tallystick.node.maintenance.replay.problems import ReplayError
 from tallystick.node.storage.folder_lock import FolderInUse
 

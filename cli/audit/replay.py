@@ -13,13 +13,13 @@ from tempfile import TemporaryDirectory, gettempdir
 
 import typer
 
-from tallystick.cli.audit.history_sources import open_history
 from tallystick.cli.ledger.progress_output import FINDINGS_SHOWN_MAX, ProgressDisplay
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.common.errors import OperationalError
 from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.genesis import GENESIS, Genesis
 from tallystick.network.wire.keys import verify_vote
+from tallystick.node.maintenance.replay.history_sources import open_history
 from tallystick.node.maintenance.replay.procedure import ParallelReplay, ReplayReport, Status
 from tallystick.node.maintenance.replay.segment_feed import SnapshotOutput
 from tallystick.node.maintenance.replay.workers import LocalProcess, Transport

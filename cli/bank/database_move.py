@@ -6,12 +6,12 @@ from typing import Annotated
 import msgspec
 import typer
 
-from tallystick.cli.bank.layout import BankFolder, locate_bank_file
 from tallystick.cli.bank.operations import BankFile
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
-from tallystick.cli.operator_support.settings_edits import apply_edits, read_text_and_values
 from tallystick.common.atomic_files import check_writable, write_output
+from tallystick.deploy.bank.layout import BankFolder, locate_bank_file
+from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
 from tallystick.services.books.config import load_config
 from tallystick.services.personal_data.key_location import key_database_url
 
@@ -36,7 +36,7 @@ def move_database(
     makes the old database read-only, deletes the old key database and updates your settings. If it
     is interrupted, run it again.
     """
-    from tallystick.cli.bank.setup_context import read_state
+    from tallystick.deploy.bank.setup_context import read_state
     from tallystick.services.books.backup.postgres_move import move_to_postgres
 
     file = locate_bank_file(file).absolute()
@@ -82,7 +82,7 @@ def _locate_file(folder: BankFolder, url: str) -> Path | None:
 
 
 def _write_url(path: Path, setting: str, url: str | None) -> None:
-    from tallystick.cli.bank.service_settings import URL_PASSWORD
+    from tallystick.deploy.bank.service_settings import URL_PASSWORD
 
     text = apply_edits(read_text_and_values(path)[0], {setting: url})
     write_output(path, text.encode(), private=URL_PASSWORD.search(url or "") is not None)

@@ -16,7 +16,7 @@ from tallystick.cli.systemd.commands import Print, install_units, require_root
 from tallystick.cli.wallet_support.output import escape_controls
 
 if TYPE_CHECKING:
-    from tallystick.cli.bank.settings import InstanceSettings
+    from tallystick.deploy.bank.settings import InstanceSettings
 
 BankFile = Annotated[
     Path, typer.Argument(metavar="[FILE]", help="Your bank.toml, or the folder that contains it.")
@@ -42,9 +42,9 @@ def run(
     hangs or has new settings. The command also starts the node, unless it is already running.
     The services write their logs to the `run` subfolder.
     """
-    from tallystick.cli.bank.instances import DRAIN_DELAY_S, select_instance
-    from tallystick.cli.bank.restored_folder import prepare_observer
-    from tallystick.cli.bank.runner import SHUTDOWN_S_MAX, BankRunner
+    from tallystick.deploy.bank.instances import DRAIN_DELAY_S, select_instance
+    from tallystick.deploy.bank.restored_folder import prepare_observer
+    from tallystick.deploy.bank.runner import SHUTDOWN_S_MAX, BankRunner
     from tallystick.server.http.readiness import DRAIN_DELAY_VARIABLE
     from tallystick.server.process.log_setup import configure_logging
     from tallystick.server.process.supervisor import Supervisor, run_service
@@ -89,8 +89,8 @@ def install(
     files. No service can read the bank's root keys. Stop `bank run` and the node first. Run this
     command again after `bank setup` and after an upgrade.
     """
-    from tallystick.cli.bank.instances import select_instance
-    from tallystick.cli.bank.units import build_units, check_not_running
+    from tallystick.deploy.bank.instances import select_instance
+    from tallystick.deploy.bank.units import build_units, check_not_running
 
     require_root(only_print)
     folder = _find_bank_folder(file)
@@ -123,7 +123,7 @@ def export_for_kubernetes(
     --move-node option also moves the validator's double-sign guard, so the validator can no longer
     start from its original folder.
     """
-    from tallystick.cli.bank.kubernetes import NODE_ARCHIVE, KubernetesExport, move_node
+    from tallystick.deploy.kubernetes.export import NODE_ARCHIVE, KubernetesExport, move_node
 
     folder = _find_bank_folder(file)
     name = name or "-".join(re.findall("[a-z0-9]+", folder.name.lower()))
@@ -147,9 +147,9 @@ def check(file: BankFile = Path(), as_json: Json = False) -> None:
     Suggests a fix for each problem. The command is read-only and needs no signing key. Exit codes:
     0 if all checks passed, 3 if there are warnings, 1 if there are errors.
     """
-    from tallystick.cli.bank.checks import CAPABILITIES, BankChecks
     from tallystick.cli.doctor.commands import EXIT_CODES
-    from tallystick.cli.doctor.findings import Verdict
+    from tallystick.deploy.bank.checks import CAPABILITIES, BankChecks
+    from tallystick.deploy.doctor.findings import Verdict
     from tallystick.server.process.log_setup import configure_logging
 
     folder = _find_bank_folder(file)
@@ -196,7 +196,7 @@ def backup(
     The services may keep running. The backup contains no root keys. Delete the backed-up keys
     within 30 days, because they can still decrypt personal data that is erased after the backup.
     """
-    from tallystick.cli.bank.backup import back_up_bank
+    from tallystick.deploy.bank.backup import back_up_bank
 
     result = back_up_bank(_find_bank_folder(file), to, keys_to, keep)
     keys_folder = Path(result.keys, "folder")
@@ -206,7 +206,7 @@ def backup(
 
 
 def _announce(folder: Path, instance: "InstanceSettings | None", as_json: bool) -> None:
-    from tallystick.cli.bank.services import find_addresses, list_services
+    from tallystick.deploy.bank.services import find_addresses, list_services
     from tallystick.server.process.log_setup import LOG
     from tallystick.server.process.log_writer import LogOutput
 
@@ -229,7 +229,7 @@ def _report(message: str) -> None:
 
 def _find_bank_folder(file: Path) -> Path:
     """Return the absolute path of a bank's folder. Fail unless `bank setup` has run in it."""
-    from tallystick.cli.bank.services import GATEWAY, SETTINGS_FILES
+    from tallystick.deploy.bank.services import GATEWAY, SETTINGS_FILES
 
     if not file.exists():
         fail(f"{file} does not exist; pass your bank.toml, or the folder that contains it")

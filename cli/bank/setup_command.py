@@ -7,14 +7,14 @@ from typing import Annotated, Final
 
 import typer
 
-from tallystick.cli.bank.monitoring_setup import share_rules
-from tallystick.cli.bank.setup_run import Plan, SetupRun, Signing, open_setup
 from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.founding.options import PasswordFile, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import FAILED, INCOMPLETE, CommandError, print_result
 from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.deploy.bank.monitoring_setup import share_rules
+from tallystick.deploy.bank.setup_run import Plan, SetupRun, Signing, open_setup
 
 EXIT_WAITING: Final = 3
 

@@ -12,7 +12,6 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.books.restore_record import mark_restored_folder
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.books_session import (
     read_erased_key_ids,
@@ -26,6 +25,7 @@ from tallystick.cli.operator_support.output import (
     print_line,
     print_result,
 )
+from tallystick.deploy.bank.restore_record import mark_restored_folder
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.node.storage.folder_contents import is_folder_unused

@@ -42,8 +42,8 @@ from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.transport.descriptor_file import read_bank_descriptor
 
 if TYPE_CHECKING:
-    from tallystick.cli.bootstrap.network_init import CreatedNetwork, NetworkPlan
-    from tallystick.cli.bootstrap.network_runner import NetworkRunner
+    from tallystick.deploy.local_network.network_init import CreatedNetwork, NetworkPlan
+    from tallystick.deploy.local_network.network_runner import NetworkRunner
 
 network_app = top_level_group("network")
 
@@ -141,7 +141,7 @@ def init(
     Use this network only for tests, because anyone with a copy of DIR can forge its receipts at any
     time. To found a network of separate institutions, start with `tallystick network charter`.
     """
-    from tallystick.cli.bootstrap.network_init import NetworkPlan
+    from tallystick.deploy.local_network.network_init import NetworkPlan
 
     if window > validity:
         fail(f"--window {window} must not exceed --validity {validity}")
@@ -173,7 +173,7 @@ def _count_validators(members: int, operators: int) -> int:
 
 
 def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_json: bool) -> None:
-    from tallystick.cli.bootstrap.network_init import BANK_BOOKS
+    from tallystick.deploy.local_network.network_init import BANK_BOOKS
 
     folder = plan.folder
     validator_count = plan.members
@@ -231,7 +231,7 @@ def _print_created_network(plan: "NetworkPlan", network: "CreatedNetwork", as_js
 
 def _create_network(plan: "NetworkPlan", force: bool, latest_level: bool) -> "CreatedNetwork":
     """Create a network's files, or exit with an error and leave none of them."""
-    from tallystick.cli.bootstrap.network_init import create_network
+    from tallystick.deploy.local_network.network_init import create_network
 
     port_count = plan.port_count if plan.confidential else 2 * plan.members + 2
     if plan.base_port + port_count > 65_536:
@@ -248,7 +248,7 @@ def _create_network(plan: "NetworkPlan", force: bool, latest_level: bool) -> "Cr
     try:
         network = create_network(plan, unix_ms())
         if latest_level:
-            from tallystick.cli.bootstrap.local_network import run_validators
+            from tallystick.deploy.local_network.foreground import run_validators
 
             with run_validators(plan.folder) as runner:
                 runner.raise_to_latest_level()
@@ -278,8 +278,8 @@ def run_local_network(
     banks. The data is kept between runs. Use this command only for development, because it stores
     every key in one folder.
     """
-    from tallystick.cli.bootstrap import local_network
-    from tallystick.cli.bootstrap.network_init import SETUP_MARKER, NetworkPlan
+    from tallystick.deploy.local_network import foreground as local_network
+    from tallystick.deploy.local_network.network_init import SETUP_MARKER, NetworkPlan
 
     if not (folder / "genesis.json").exists():
         members = _count_validators(members, operators)
@@ -303,8 +303,8 @@ def run_local_network(
 def _print_running_network(
     runner: "NetworkRunner", books_urls: dict[str, str], as_json: bool
 ) -> None:
-    from tallystick.cli.bootstrap.local_network import build_first_payment_command
-    from tallystick.cli.bootstrap.network_init import REGULATOR
+    from tallystick.deploy.local_network.foreground import build_first_payment_command
+    from tallystick.deploy.local_network.network_init import REGULATOR
 
     bank = runner.file.genesis.participants[1].name  # the first after the central bank
     with runner.blocking_wallet(bank) as wallet:
@@ -367,7 +367,7 @@ def _prepare_folder(folder: Path, force: bool) -> None:
 
 
 def _remove_created_files(folder: Path) -> None:
-    from tallystick.cli.bootstrap.network_init import CREATED_PATHS
+    from tallystick.deploy.local_network.network_init import CREATED_PATHS
 
     for name in CREATED_PATHS:
         path = folder / name
@@ -409,7 +409,11 @@ def token(
     as_json: Json = False,
 ) -> None:
     """Issue an access token signed with the issuer key in DIR, and print it."""
-    from tallystick.cli.bootstrap.tokens import issue_token, load_issuer, validate_token_accounts
+    from tallystick.deploy.credentials.tokens import (
+        issue_token,
+        load_issuer,
+        validate_token_accounts,
+    )
     from tallystick.server.auth.tokens import Scope, parse_known_scopes
 
     scopes = parse_known_scopes(scope)

@@ -14,7 +14,6 @@ from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.cli.wallet_support.options import Asset, Json, Reader
 from tallystick.cli.wallet_support.output import show_json
-from tallystick.cli.wallet_support.queue_output import build_day_document, format_day_table
 from tallystick.cli.wallet_support.submission import Sender, Sending
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
@@ -24,6 +23,7 @@ from tallystick.wallet.core.calendar_renewal import Renewal, plan_renewal
 from tallystick.wallet.core.holiday_file import HolidayFile, parse_holidays, read_holiday_file
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.payment_table import read_tables
+from tallystick.wallet.core.queue_description import build_day_document, format_day_table
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.tabular.typed_times import DateOrder, parse_date, parse_duration
 from tallystick.wallet.transport.network_file import read_size_limited_file

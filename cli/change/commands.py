@@ -20,10 +20,8 @@ from tallystick.cli.change.replay import (
     build_replay_document,
     format_replay_lines,
 )
-from tallystick.cli.wallet_support.control_output import ControlTransaction, describe_control
 from tallystick.cli.wallet_support.outcome_output import show_rejection_cause
 from tallystick.cli.wallet_support.output import EXIT_REJECTED, escape_controls, show_json
-from tallystick.cli.wallet_support.queue_output import describe_queue_change
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.network.proofs.governance_records import COMPLIANCE, GOVERNOR
@@ -35,7 +33,9 @@ from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import describe_bank_change
 from tallystick.wallet.core.change_description import NameFormatter, describe_change
+from tallystick.wallet.core.control_description import ControlTransaction, describe_control
 from tallystick.wallet.core.outcomes import Outcome, Rejected
+from tallystick.wallet.core.queue_description import describe_queue_change
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.core.validator_changes import describe_validator_change
 from tallystick.wallet.errors import BadFile, Denied, WalletError

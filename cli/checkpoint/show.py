@@ -28,7 +28,7 @@ def show_checkpoint(
 ) -> None:
     """Fetch a checkpoint from a running node. Verify the checkpoint with `tallystick checkpoint
     verify`."""
-    from tallystick.cli.operator_support.node_client import NodeClient
+    from tallystick.node.maintenance.node_client import NodeClient
 
     settings = load_node_settings(config)
     path = "/v1/checkpoints/" + ("latest" if height is None else str(height))

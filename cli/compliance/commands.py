@@ -8,13 +8,13 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.compliance.setup_options import SetupOptions, parse_pairs
 from tallystick.cli.fraud.commands import check_model_library
 from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, format_error, print_result
 from tallystick.cli.wallet_support.options import Holder
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.compliance.setup_options import SetupOptions, parse_pairs
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.errors import WalletError
 
@@ -110,7 +110,7 @@ def init(
     Sign with the bank's root account. The command keeps anything that is already set up. Rerun the
     command after an interruption or after the network has added an asset.
     """
-    from tallystick.cli.compliance.bank_setup import BankSetup
+    from tallystick.deploy.compliance.bank_setup import BankSetup
 
     steps: list[str] = []
 
@@ -156,8 +156,8 @@ def check(
     party could be paid or if payments cannot be screened. The command is read-only.
     """
 
-    from tallystick.cli.compliance.checks import check_bank
-    from tallystick.cli.doctor.findings import Verdict
+    from tallystick.deploy.compliance.checks import check_bank
+    from tallystick.deploy.doctor.findings import Verdict
 
     if not config.exists():
         fail(f"{config} does not exist; run `tallystick compliance init`, or pass --config")

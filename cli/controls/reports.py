@@ -8,7 +8,6 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
-from tallystick.cli.wallet_support.control_output import format_grounds
 from tallystick.cli.wallet_support.options import Force, Json, Reader
 from tallystick.cli.wallet_support.output import (
     format_timestamp,
@@ -25,6 +24,7 @@ from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
 from tallystick.wallet.core.change_description import format_grouped_amount, format_limit_row
+from tallystick.wallet.core.control_description import format_grounds
 from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied

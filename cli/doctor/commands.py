@@ -6,18 +6,18 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.doctor.account_seeds import diagnose_seeds
-from tallystick.cli.doctor.books_shards import diagnose_shards
-from tallystick.cli.doctor.clock import diagnose_clock
-from tallystick.cli.doctor.confidentiality import diagnose_bank_access, diagnose_node_access
-from tallystick.cli.doctor.disk import diagnose_disk
-from tallystick.cli.doctor.findings import Finding, Verdict
-from tallystick.cli.doctor.id_history import diagnose_id_history
-from tallystick.cli.doctor.node_files import diagnose_node, read_max_clock_skew_ms
-from tallystick.cli.doctor.system_resources import diagnose_machine
-from tallystick.cli.doctor.versions import diagnose_software
 from tallystick.cli.operator_support.options import Json, load_node_settings
 from tallystick.cli.operator_support.output import print_result
+from tallystick.deploy.doctor.account_seeds import diagnose_seeds
+from tallystick.deploy.doctor.books_shards import diagnose_shards
+from tallystick.deploy.doctor.clock import diagnose_clock
+from tallystick.deploy.doctor.confidentiality import diagnose_bank_access, diagnose_node_access
+from tallystick.deploy.doctor.disk import diagnose_disk
+from tallystick.deploy.doctor.findings import Finding, Verdict
+from tallystick.deploy.doctor.id_history import diagnose_id_history
+from tallystick.deploy.doctor.node_files import diagnose_node, read_max_clock_skew_ms
+from tallystick.deploy.doctor.system_resources import diagnose_machine
+from tallystick.deploy.doctor.versions import diagnose_software
 
 DEFAULT_DATA_DIR = Path("/var/lib/tallystick")
 """The data directory that is checked when no configuration is given."""

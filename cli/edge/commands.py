@@ -7,15 +7,15 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import command_group
-from tallystick.cli.edge.backends import parse_address, validate_host
-from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
-from tallystick.cli.edge.nginx import Site
-from tallystick.cli.edge.proxy_plan import build_haproxy_plan, build_nginx_plan
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result, print_text
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.proxies.backends import parse_address, validate_host
+from tallystick.deploy.proxies.haproxy_socket import HaproxyAdmin
+from tallystick.deploy.proxies.nginx import Site
+from tallystick.deploy.proxies.proxy_plan import build_haproxy_plan, build_nginx_plan
 
 edge_app = command_group("Generate load balancer and reverse proxy configurations for a network.")
 

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.founding.exchange import NETWORK_FILE, find_files_by_format, publish_document
 from tallystick.cli.founding.options import Exchange, Folder, PasswordFile, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
@@ -15,13 +14,14 @@ from tallystick.cli.wallet_support.output import escape_controls, is_interactive
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.founding.exchange import NETWORK_FILE, find_files_by_format, publish_document
 from tallystick.network.wire.genesis import EngineName, Parameters, genesis_to_json
 from tallystick.network.wire.party_descriptor import format_fingerprint, is_same_fingerprint
 from tallystick.wallet.transport.network_file import load_genesis
 
 if TYPE_CHECKING:
-    from tallystick.cli.founding.assembly import Founding
-    from tallystick.cli.founding.party_folder import PartyFolder
+    from tallystick.deploy.founding.assembly import Founding
+    from tallystick.deploy.founding.party_folder import PartyFolder
 
 Validators = Annotated[
     list[str] | None,
@@ -118,8 +118,8 @@ def write_charter(
     as_json: Json = False,
 ) -> None:
     """Start a new network by writing its terms and founding parties to EXCHANGE/charter.json."""
-    from tallystick.cli.founding.charter import CharterOptions, build_charter
-    from tallystick.cli.founding.summary import describe_charter
+    from tallystick.deploy.founding.charter import CharterOptions, build_charter
+    from tallystick.deploy.founding.summary import describe_charter
 
     parameters = Parameters(max_validity_ms=validity * 1_000, window_ms=window * 1_000)
     if bool(validators) == bool(operators):
@@ -161,9 +161,9 @@ def assemble(exchange: Exchange, as_json: Json = False) -> None:
 
     The command needs no key and produces the same result for everyone who runs it.
     """
-    from tallystick.cli.founding.assembly import assemble_founding
-    from tallystick.cli.founding.summary import build_founding_document, describe_founding
-    from tallystick.cli.onboarding.node_descriptors import encode_json_file
+    from tallystick.deploy.founding.assembly import assemble_founding
+    from tallystick.deploy.founding.summary import build_founding_document, describe_founding
+    from tallystick.deploy.onboarding.node_descriptors import encode_json_file
 
     with exit_on_error():
         founding = assemble_founding(exchange, unix_ms())
@@ -191,9 +191,9 @@ def countersign(
     Unless you compare fingerprints, anyone who relayed the files could have replaced a party's keys
     with their own.
     """
-    from tallystick.cli.founding.assembly import Countersignature
-    from tallystick.cli.founding.party_folder import PartyFolder, sign_digest
-    from tallystick.cli.founding.summary import build_founding_document, describe_founding
+    from tallystick.deploy.founding.assembly import Countersignature
+    from tallystick.deploy.founding.party_folder import PartyFolder, sign_digest
+    from tallystick.deploy.founding.summary import build_founding_document, describe_founding
 
     with exit_on_error():
         party = PartyFolder.load(folder, password_file)
@@ -227,8 +227,8 @@ def _assemble_for_party(exchange: Path, party: "PartyFolder") -> "Founding":
     """Assemble the founding, and check it against the party's own descriptor and against the files
     that `assemble` wrote.
     """
-    from tallystick.cli.founding.assembly import assemble_founding
-    from tallystick.cli.onboarding.node_descriptors import read_invitation
+    from tallystick.deploy.founding.assembly import assemble_founding
+    from tallystick.deploy.onboarding.node_descriptors import read_invitation
 
     founding = assemble_founding(exchange, unix_ms())
     own_copy = party.read_descriptor()
@@ -283,12 +283,12 @@ def launch(
     admitted. You can safely rerun the command to resume an interrupted launch.
     """
 
-    from tallystick.cli.bootstrap.network_runner import limit_logging_to_errors
-    from tallystick.cli.founding.bank_template import write_bank_template
-    from tallystick.cli.founding.launch import Launch, Waiting
-    from tallystick.cli.founding.node_process import is_node_running, needs_snapshot, start_node
-    from tallystick.cli.founding.party_config import set_books_listed
-    from tallystick.cli.founding.party_folder import PartyFolder
+    from tallystick.deploy.founding.bank_template import write_bank_template
+    from tallystick.deploy.founding.launch import Launch, Waiting
+    from tallystick.deploy.founding.node_process import is_node_running, needs_snapshot, start_node
+    from tallystick.deploy.founding.party_config import set_books_listed
+    from tallystick.deploy.founding.party_folder import PartyFolder
+    from tallystick.deploy.local_network.network_runner import limit_logging_to_errors
 
     limit_logging_to_errors()
     with exit_on_error(INCOMPLETE):
@@ -324,8 +324,8 @@ def launch(
 
 def _ensure_founder_config(party: "PartyFolder", exchange: Path | None) -> "Founding | None":
     """Write a founder's configuration if it is missing. Return None for a later party."""
-    from tallystick.cli.founding import party_config
-    from tallystick.cli.founding.assembly import collect_countersignatures
+    from tallystick.deploy.founding import party_config
+    from tallystick.deploy.founding.assembly import collect_countersignatures
 
     is_configured = (party.path / NETWORK_FILE).exists()
     founding = party_config.read_own_founding(party)

@@ -7,20 +7,20 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from msgspec.structs import replace
 
-from tallystick.cli.founding.exchange import has_format, write_document
 from tallystick.cli.founding.options import Folder, exit_on_error
 from tallystick.cli.operator_support.options import Json, VoteKey
 from tallystick.cli.operator_support.output import print_result
 from tallystick.common.atomic_files import check_writable
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.founding.exchange import has_format, write_document
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.party_descriptor import PartyDescriptor
 
 if TYPE_CHECKING:
-    from tallystick.cli.founding.charter import Party
-    from tallystick.cli.founding.later_party import RunningNetwork
-    from tallystick.cli.founding.party_folder import DescriptorOptions, PartyFolder
+    from tallystick.deploy.founding.charter import Party
+    from tallystick.deploy.founding.later_party import RunningNetwork
+    from tallystick.deploy.founding.party_folder import DescriptorOptions, PartyFolder
 
 Source = Annotated[
     Path,
@@ -107,7 +107,11 @@ def describe(
     The descriptor contains no secrets. For a new network, send the descriptor to the other
     founders. To join a running network, send the descriptor to its governor and node operators.
     """
-    from tallystick.cli.founding.party_folder import DescriptorOptions, PartyFolder, PartySettings
+    from tallystick.deploy.founding.party_folder import (
+        DescriptorOptions,
+        PartyFolder,
+        PartySettings,
+    )
 
     settings = PartySettings(
         version=1,
@@ -143,9 +147,9 @@ def _read_charter_or_network(
     source: Path, name: str, bank_id: int, node_id: int | None, via: Path | None
 ) -> _DescriptorContext:
     """Read what a new descriptor refers to: a charter, or a network that is already running."""
-    from tallystick.cli.founding.assembly import read_charter
-    from tallystick.cli.founding.later_party import build_joining_party, read_running_network
-    from tallystick.cli.founding.summary import describe_charter
+    from tallystick.deploy.founding.assembly import read_charter
+    from tallystick.deploy.founding.later_party import build_joining_party, read_running_network
+    from tallystick.deploy.founding.summary import describe_charter
 
     if source.is_dir():
         is_founding = not (source / "network.json").exists()
@@ -174,8 +178,8 @@ def _read_charter_or_network(
 def _check_options(folder: "PartyFolder", basis: _DescriptorContext, exchange: Path) -> None:
     """Raise `OperationalError` if the options of `describe` do not fit the party's roles."""
     from tallystick.cli.onboarding.commands import UNREACHABLE_HOSTS
-    from tallystick.cli.onboarding.node_descriptors import check_node_address
-    from tallystick.cli.onboarding.node_setup import validate_new_node
+    from tallystick.deploy.onboarding.node_descriptors import check_node_address
+    from tallystick.deploy.onboarding.node_setup import validate_new_node
 
     party = basis.party
     settings = folder.settings
@@ -206,10 +210,10 @@ def _create_party_and_descriptor(
     folder: "PartyFolder", options: "DescriptorOptions", network: "RunningNetwork | None", out: Path
 ) -> PartyDescriptor:
 
-    from tallystick.cli.founding.party_config import configure_party
-    from tallystick.cli.founding.party_folder import create_party
-    from tallystick.cli.onboarding.node_descriptors import NO_JWKS
-    from tallystick.cli.onboarding.node_setup import guard_new_folders
+    from tallystick.deploy.founding.party_config import configure_party
+    from tallystick.deploy.founding.party_folder import create_party
+    from tallystick.deploy.onboarding.node_descriptors import NO_JWKS
+    from tallystick.deploy.onboarding.node_setup import guard_new_folders
 
     with guard_new_folders(folder.path):
         if out.exists():

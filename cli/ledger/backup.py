@@ -9,19 +9,11 @@ from pathlib import Path
 
 import typer
 
-from tallystick.cli.ledger.backup_retention import BackupSeries
-from tallystick.cli.ledger.ledger_source import (
-    load_keys,
-    load_node_keys,
-    open_node_ledger,
-    read_guard_record,
-)
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.cli.wallet_support.token_expiry import warn_before_expiry
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.credentials.token_files import warn_before_expiry
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
@@ -29,8 +21,16 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.signing_history import find_own_vote_height
 from tallystick.node.maintenance.backup.manifest import Manifest
 from tallystick.node.maintenance.backup.restore import RestoreResult, restore_backup
+from tallystick.node.maintenance.backup.retention import BackupSeries
 from tallystick.node.maintenance.backup.writer import BackupWriter
 from tallystick.node.maintenance.backup_segments import BACKED_UP, SEGMENT_BYTES
+from tallystick.node.maintenance.ledger_source import (
+    load_keys,
+    load_node_keys,
+    open_node_ledger,
+    read_guard_record,
+)
+from tallystick.node.maintenance.node_client import NodeClient
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.preflight import load_genesis
 

@@ -15,8 +15,6 @@ import typer
 from typer.core import TyperCommand
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.ledger.export import add_cosignatures, export_tiles
-from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.cli.operator_support.options import (
     Config,
     Json,
@@ -26,6 +24,8 @@ from tallystick.cli.operator_support.options import (
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_from_json
+from tallystick.node.maintenance.node_client import NodeClient
+from tallystick.node.maintenance.tile_export import add_cosignatures, export_tiles
 
 ledger_app = top_level_group("ledger")
 

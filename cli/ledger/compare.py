@@ -10,9 +10,7 @@ from typing import Any
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import locate_ledger, open_ledger_location, read_genesis
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.cli.operator_support.output import print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.errors import OperationalError
@@ -24,6 +22,12 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions.codec import body_id, decode
 from tallystick.node.core.ports import Store
 from tallystick.node.maintenance.backup.manifest import CERTIFICATE
+from tallystick.node.maintenance.ledger_source import (
+    locate_ledger,
+    open_ledger_location,
+    read_genesis,
+)
+from tallystick.node.maintenance.node_client import NodeClient
 from tallystick.node.maintenance.store_factory import create_scratch_store
 from tallystick.node.maintenance.verify.findings import EXIT_DAMAGED
 from tallystick.node.maintenance.verify.ledger_diff import (

@@ -8,16 +8,16 @@ from pathlib import Path
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import load_keys, load_node_keys, open_node_ledger
 from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.operator_support.books_coverage import describe_banks_without_books
 from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import EXIT_FAILED, fail, print_result
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.validator.books_coverage import describe_banks_without_books
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.id_history.entries import extract_range
 from tallystick.node.maintenance.id_history.store import IdStore
+from tallystick.node.maintenance.ledger_source import load_keys, load_node_keys, open_node_ledger
 from tallystick.node.maintenance.ports import WritableStore
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.pruner import PruneResult, prune

@@ -6,18 +6,18 @@ from pathlib import Path
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import (
-    load_keys,
-    load_node_keys,
-    lock_data_folder,
-    read_guard_record,
-)
 from tallystick.cli.ledger.progress_output import ProgressDisplay, format_findings
 from tallystick.cli.operator_support.options import load_node_settings
 from tallystick.cli.operator_support.output import print_result
 from tallystick.common.errors import InvariantError, OperationalError
 from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import NodeConfig
+from tallystick.node.maintenance.ledger_source import (
+    load_keys,
+    load_node_keys,
+    lock_data_folder,
+    read_guard_record,
+)
 from tallystick.node.maintenance.peer_client import PeerBlockFetcher
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.repair.procedure import RepairResult, RepairTarget, repair

@@ -7,17 +7,17 @@ from typing import NoReturn
 
 import typer
 
-from tallystick.cli.ledger.ledger_source import (
+from tallystick.cli.ledger.progress_output import ProgressDisplay, format_findings
+from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.common.errors import OperationalError
+from tallystick.node.core.ledger.state_loader import check_network
+from tallystick.node.maintenance.ledger_source import (
     LedgerLocation,
     load_keys,
     locate_ledger,
     open_ledger_location,
     read_genesis,
 )
-from tallystick.cli.ledger.progress_output import ProgressDisplay, format_findings
-from tallystick.cli.operator_support.output import fail, print_result
-from tallystick.common.errors import OperationalError
-from tallystick.node.core.ledger.state_loader import check_network
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.maintenance.prune.archive_check import ArchiveReport, check_archive
 from tallystick.node.maintenance.store_factory import Keys

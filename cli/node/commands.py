@@ -61,7 +61,7 @@ def check(config: Config, as_json: Json = False) -> None:
     This read-only check works on running or stopped validators and observers. Exits with 1 if there
     is any problem, even one that affects only a peer.
     """
-    from tallystick.cli.node.config_check import check_startup
+    from tallystick.node.config_check import check_startup
     from tallystick.server.process.log_setup import configure_logging
 
     settings = load_node_settings(config)
@@ -104,7 +104,7 @@ def prepare_spare(
     activation command and the settings for the other nodes. If the validator is already down, use
     `tallystick members replace` instead.
     """
-    from tallystick.cli.bootstrap import spare_node
+    from tallystick.deploy.validator import spare_node
 
     settings = load_node_settings(config, files=False)  # its disk and keys may be lost
     try:
@@ -151,7 +151,7 @@ def make_keys(
     """Generate the keys for a bank's first validator. Prints the details that the network's
     governor and the other banks need to admit the validator.
     """
-    from tallystick.cli.bootstrap.validator_keys import create_member_keys
+    from tallystick.deploy.credentials.validator_keys import create_member_keys
 
     try:
         member_keys = create_member_keys(folder, name, vote_key)
@@ -192,7 +192,7 @@ def _run_node(
     settings = load_node_settings(path)
     configure_logging(settings.name, settings.log_level)
     if settings.storage.archive:
-        from tallystick.cli.operator_support.books_coverage import warn_about_banks_without_books
+        from tallystick.deploy.validator.books_coverage import warn_about_banks_without_books
 
         warn_about_banks_without_books(settings)
     if join:

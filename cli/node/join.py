@@ -5,7 +5,6 @@ snapshot before the first start.
 import asyncio
 import os
 
-from tallystick.cli.ledger.ledger_source import load_node_keys, read_guard_record
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.output import fail, print_line
 from tallystick.common.clock import unix_ms
@@ -14,6 +13,7 @@ from tallystick.common.time_units import DAY_MS
 from tallystick.node.composition import create_peer_connections
 from tallystick.node.config import NodeConfig
 from tallystick.node.maintenance.join.procedure import JoinResult, join
+from tallystick.node.maintenance.ledger_source import load_node_keys, read_guard_record
 from tallystick.node.maintenance.peer_client import CatchUpClient
 from tallystick.node.maintenance.prune.archive import Archive
 from tallystick.node.preflight import load_genesis

@@ -28,7 +28,7 @@ from tallystick.wallet.core.tx_builder import build_activate_spare, parse_id
 from tallystick.wallet.errors import BadFile, NotFound, WalletError
 
 if TYPE_CHECKING:
-    from tallystick.cli.node.rotation_files import RotationFiles
+    from tallystick.deploy.validator.rotation_files import RotationFiles
 
 T = TypeVar("T")
 
@@ -43,7 +43,7 @@ def rotate_keys(config: Config, *, force: ForceChange = False, sender: Sending) 
     The old keys are destroyed once the validator has voted with the new ones. To finish a rotation
     that was interrupted or needed several signatures, run the command again.
     """
-    from tallystick.cli.node.rotation_files import RotationFiles
+    from tallystick.deploy.validator.rotation_files import RotationFiles
 
     settings = load_node_settings(config)
 

@@ -15,12 +15,12 @@ from urllib.parse import urlsplit
 import typer
 
 from tallystick.cli.operator_support.options import Config, VoteKey, load_node_settings
-from tallystick.cli.operator_support.settings_edits import apply_edits, read_text_and_values
 from tallystick.cli.wallet_support.options import Json, Payer, Timeout
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import sync_folder, write_output
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
 from tallystick.network.transport.tls import spki_hash
 from tallystick.node.config import NodeConfig
 from tallystick.wallet.tabular.text_encoding import to_utf8
@@ -43,10 +43,10 @@ def replace_validator(
     network.json. Sign with your bank's root account. Run the command again to resume after an
     interruption or once the approval file is signed.
     """
-    from tallystick.cli.ledger.ledger_source import read_guard_record
     from tallystick.cli.ledger.progress_output import ProgressDisplay
     from tallystick.cli.node.activation import activate_spare
     from tallystick.cli.node.join import download_ledger
+    from tallystick.node.maintenance.ledger_source import read_guard_record
     from tallystick.node.storage.folder_lock import is_folder_locked
     from tallystick.server.process.log_setup import configure_logging
 
@@ -93,7 +93,7 @@ def _prepare_node(
     old: NodeConfig, spare: int, folder: Path, vote_key: str, network: Path
 ) -> NodeConfig:
     """Create the spare unless it exists. The others accept it only if it advertises an address."""
-    from tallystick.cli.bootstrap.spare_node import prepare_spare
+    from tallystick.deploy.validator.spare_node import prepare_spare
 
     hosts = {
         entry.name: urlsplit(entry.url).hostname for entry in NetworkFile.load(network).endpoints

@@ -7,7 +7,11 @@ from typing import Annotated
 import msgspec
 import typer
 
-from tallystick.cli.onboarding.node_descriptors import (
+from tallystick.cli.operator_support.options import Config, Json, VoteKey, load_node_settings
+from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.common.atomic_files import write_output
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.onboarding.node_descriptors import (
     NO_JWKS,
     Card,
     Invitation,
@@ -18,10 +22,6 @@ from tallystick.cli.onboarding.node_descriptors import (
     read_invitation,
     read_peer,
 )
-from tallystick.cli.operator_support.options import Config, Json, VoteKey, load_node_settings
-from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.common.atomic_files import write_output
-from tallystick.common.errors import OperationalError
 from tallystick.network.handshake import OBSERVER_ID_MIN
 from tallystick.network.transport.tls import extract_certificates, spki_hash
 from tallystick.network.wire.bank_directory import Banks
@@ -158,7 +158,7 @@ def prepare(
     """Create a new node's keys and configuration from an invitation. The command also writes a node
     descriptor to send to the other banks and the network's governor.
     """
-    from tallystick.cli.onboarding.node_setup import (
+    from tallystick.deploy.onboarding.node_setup import (
         CONFIG_ROOT,
         DATA_ROOT,
         NewNodeSettings,
@@ -229,8 +229,8 @@ def add_peer(
     as_json: Json = False,
 ) -> None:
     """Add another bank's node as a peer. A running node applies the change immediately."""
-    from tallystick.cli.onboarding.add_peer import add_peer as add_peer_to_config
-    from tallystick.cli.onboarding.add_peer import reload_node
+    from tallystick.deploy.onboarding.add_peer import add_peer as add_peer_to_config
+    from tallystick.deploy.onboarding.add_peer import reload_node
 
     settings = load_node_settings(config)
     try:
@@ -270,7 +270,7 @@ def host_bank(
     """Let another bank use this validator. The node accepts access tokens issued by the hosted
     bank, but only for that bank's own accounts.
     """
-    from tallystick.cli.onboarding.token_issuers import add_hosted_bank, remove_hosted_bank
+    from tallystick.deploy.onboarding.token_issuers import add_hosted_bank, remove_hosted_bank
 
     settings = load_node_settings(config)
     if settings.role != "member":

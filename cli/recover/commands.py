@@ -12,7 +12,7 @@ import typer
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
-from tallystick.cli.recover.files import (
+from tallystick.node.maintenance.disaster.files import (
     build_plan_from_files,
     check_output_is_not_an_input,
     plan_to_json,
@@ -55,7 +55,7 @@ def freeze(
     current generation). The command writes a signed report for the other operators. Run this
     command on a stopped validator that still has its disk.
     """
-    from tallystick.cli.recover.local_node import freeze_node
+    from tallystick.deploy.validator.recovery import freeze_node
 
     settings = load_node_settings(config)
     if not yes:
@@ -86,7 +86,7 @@ def plan(
     and write the recovery plan. No keys are needed. The command fails if a final payment could be
     lost.
     """
-    from tallystick.cli.ledger.ledger_source import read_genesis
+    from tallystick.node.maintenance.ledger_source import read_genesis
 
     check_output_is_not_an_input(out, [*report_files, genesis])
     recovery_plan = build_plan_from_files(read_genesis(genesis), report_files)
@@ -109,7 +109,7 @@ def apply(
     specifies. Run this command on every validator while it is stopped. A validator without a ledger
     first downloads one from the surviving validators, which must be running.
     """
-    from tallystick.cli.recover.local_node import apply_recovery_plan
+    from tallystick.deploy.validator.recovery import apply_recovery_plan
 
     settings = load_node_settings(config)
     recovery_plan = build_plan(load_genesis(settings), read_plan(plan_file))

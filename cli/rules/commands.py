@@ -182,7 +182,7 @@ def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format
 
 
 def _run_on_ledger(config: Path | None, callback: Callable[[Any], T]) -> T:
-    from tallystick.cli.ledger.ledger_source import locate_ledger, open_ledger_location
+    from tallystick.node.maintenance.ledger_source import locate_ledger, open_ledger_location
 
     location = locate_ledger(None, config, None)
     with open_ledger_location(location) as (store, _):

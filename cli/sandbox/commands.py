@@ -11,9 +11,9 @@ import typer
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_line, print_result
-from tallystick.cli.sandbox.layout import BASE_PORT, PORT_COUNT, STAFF, Sandbox
-from tallystick.cli.sandbox.simulated_hub import ORIGINALS, PAYMENT_TYPES, SimulatedHub
-from tallystick.cli.sandbox.web_proxy import create_links
+from tallystick.deploy.sandbox.layout import BASE_PORT, PORT_COUNT, STAFF, Sandbox
+from tallystick.deploy.sandbox.simulated_hub import ORIGINALS, PAYMENT_TYPES, SimulatedHub
+from tallystick.deploy.sandbox.web_proxy import create_links
 from tallystick.hub.samples import CREDITOR, DEBTOR, build_sample
 
 app = top_level_group("sandbox")

@@ -9,17 +9,17 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.bank.runner import BankRunner
-from tallystick.cli.bank.service_process import ServiceProcess
-from tallystick.cli.sandbox import provisioning
 from tallystick.cli.sandbox.command_pool import CommandPool
-from tallystick.cli.sandbox.founding import HOST
-from tallystick.cli.sandbox.layout import PARTIES, PORT_COUNT, Sandbox
-from tallystick.cli.sandbox.seed_data import seed_payments
-from tallystick.cli.sandbox.simulated_hub import SimulatedHub
-from tallystick.cli.sandbox.web_proxy import serve_pages
 from tallystick.common.child_processes import tallystick_command
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.runner import BankRunner
+from tallystick.deploy.bank.service_process import ServiceProcess
+from tallystick.deploy.sandbox import provisioning
+from tallystick.deploy.sandbox.founding import HOST
+from tallystick.deploy.sandbox.layout import PARTIES, PORT_COUNT, Sandbox
+from tallystick.deploy.sandbox.seed_data import seed_payments
+from tallystick.deploy.sandbox.simulated_hub import SimulatedHub
+from tallystick.deploy.sandbox.web_proxy import serve_pages
 from tallystick.node.storage.folder_lock import IN_USE, FolderInUse, FolderLock
 
 START_S_MAX: Final = 300

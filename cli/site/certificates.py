@@ -13,13 +13,13 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tallystick.cli.founding.options import exit_on_error
-from tallystick.cli.onboarding.add_peer import reload_node
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import print_result
-from tallystick.cli.operator_support.settings_edits import read_text_and_values
-from tallystick.cli.site.files import edit_settings, find_settings_file
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.onboarding.add_peer import reload_node
+from tallystick.deploy.settings_edits import read_text_and_values
+from tallystick.deploy.site.files import edit_settings, find_settings_file
 from tallystick.network.transport.tls import (
     VALID_DAYS,
     Identity,

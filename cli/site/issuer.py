@@ -8,25 +8,25 @@ from typing import Annotated, Final
 import typer
 from joserfc.jwk import ECKey
 
-from tallystick.cli.bootstrap.network_init import TOKEN_DAYS
-from tallystick.cli.bootstrap.tokens import (
+from tallystick.cli.founding.options import Folder, exit_on_error
+from tallystick.cli.operator_support.options import Json
+from tallystick.cli.operator_support.output import print_result
+from tallystick.common.atomic_files import write_output
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.common.fallback_tokens import read_unverified_claims
+from tallystick.deploy.credentials.tokens import (
     IssuerSigningKey,
     load_issuer,
     read_signed_claims,
     rotate_issuer_key,
 )
-from tallystick.cli.founding.options import Folder, exit_on_error
-from tallystick.cli.founding.party_folder import PartyFolder
-from tallystick.cli.onboarding.node_setup import quote_toml
-from tallystick.cli.onboarding.token_issuers import ISSUERS_FILE
-from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import print_result
-from tallystick.cli.operator_support.settings_edits import read_text_and_values
-from tallystick.cli.site.files import list_servers
-from tallystick.common.atomic_files import write_output
-from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
-from tallystick.common.fallback_tokens import read_unverified_claims
+from tallystick.deploy.founding.party_folder import PartyFolder
+from tallystick.deploy.local_network.network_init import TOKEN_DAYS
+from tallystick.deploy.onboarding.node_setup import quote_toml
+from tallystick.deploy.onboarding.token_issuers import ISSUERS_FILE
+from tallystick.deploy.settings_edits import read_text_and_values
+from tallystick.deploy.site.files import list_servers
 from tallystick.server.auth.key_rotation import apply_rotations
 from tallystick.wallet.tabular.text_encoding import decode_secret
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent, Timeouts
@@ -89,7 +89,7 @@ def rotate_issuer(
 
 def _sign_tokens_again(party: PartyFolder, key: IssuerSigningKey, now_s: int) -> list[str]:
     """Sign the issuer's tokens with the same claims, and so with the same scopes and ids."""
-    from tallystick.cli.founding.party_config import LAUNCH_TOKENS  # imports LevelDB
+    from tallystick.deploy.founding.party_config import LAUNCH_TOKENS  # imports LevelDB
 
     signers, names = _list_recent_keys(party.path / "tokens", key), []
     for path in sorted((party.path / "tokens").glob("*.jwt")):

@@ -8,27 +8,27 @@ from typing import Annotated, Final
 import typer
 from msgspec.structs import replace
 
-from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
-from tallystick.cli.bank.setup_approval import SetupApproval
-from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE, write_json
 from tallystick.cli.founding.options import Folder, PasswordFile, exit_on_error
-from tallystick.cli.founding.party_folder import LOOPBACK, PartyFolder
-from tallystick.cli.onboarding.add_peer import reload_node
 from tallystick.cli.onboarding.commands import UNREACHABLE_HOSTS
-from tallystick.cli.onboarding.node_descriptors import check_node_address
-from tallystick.cli.onboarding.node_setup import select_listen_address, select_local_host
-from tallystick.cli.operator_support.settings_edits import apply_edits, read_text_and_values
 from tallystick.cli.site.certificates import find_books_identity, reissue
-from tallystick.cli.site.files import (
+from tallystick.cli.wallet_support.output import escape_controls
+from tallystick.common.address import HostPort
+from tallystick.common.atomic_files import write_output
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.layout import SETTINGS_FILE, BankFolder
+from tallystick.deploy.bank.setup_approval import SetupApproval
+from tallystick.deploy.founding.exchange import NETWORK_FILE, OPERATORS_FILE, write_json
+from tallystick.deploy.founding.party_folder import LOOPBACK, PartyFolder
+from tallystick.deploy.onboarding.add_peer import reload_node
+from tallystick.deploy.onboarding.node_descriptors import check_node_address
+from tallystick.deploy.onboarding.node_setup import select_listen_address, select_local_host
+from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
+from tallystick.deploy.site.files import (
     NODE_SECTIONS,
     edit_settings,
     find_settings_file,
     read_network_documents,
 )
-from tallystick.cli.wallet_support.output import escape_controls
-from tallystick.common.address import HostPort
-from tallystick.common.atomic_files import write_output
-from tallystick.common.errors import OperationalError
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import load_config

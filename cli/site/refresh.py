@@ -11,21 +11,21 @@ from typing import Annotated, Any
 import msgspec
 import typer
 
-from tallystick.cli.bank.layout import BankFolder
-from tallystick.cli.founding.exchange import NETWORK_FILE, OPERATORS_FILE, write_json
 from tallystick.cli.founding.options import exit_on_error
-from tallystick.cli.onboarding.add_peer import add_peer, reload_node
-from tallystick.cli.onboarding.node_descriptors import Card
-from tallystick.cli.site.files import (
-    find_settings_file,
-    list_servers,
-    read_network_documents,
-)
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import escape_controls, show_json
 from tallystick.common.address import HostPort
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.layout import BankFolder
+from tallystick.deploy.founding.exchange import NETWORK_FILE, OPERATORS_FILE, write_json
+from tallystick.deploy.onboarding.add_peer import add_peer, reload_node
+from tallystick.deploy.onboarding.node_descriptors import Card
+from tallystick.deploy.site.files import (
+    find_settings_file,
+    list_servers,
+    read_network_documents,
+)
 from tallystick.network.proofs.trust import Trust, get_shared_trust
 from tallystick.network.transport.address_descriptor import DESCRIPTORS, AddressDescriptor
 from tallystick.network.wire.errors import Refused
@@ -112,7 +112,7 @@ def refresh(
 
 
 async def _approve_gateways(folder: Path, confirm: Callable[[list[str]], None]) -> None:
-    from tallystick.cli.bank.setup_run import open_setup
+    from tallystick.deploy.bank.setup_run import open_setup
 
     async with open_setup(folder, None, lambda _: None) as setup:
         moves = await setup.counterparties.plan_moves()

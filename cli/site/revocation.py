@@ -7,13 +7,13 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.bootstrap.tokens import load_issuer
-from tallystick.cli.onboarding.token_issuers import add_revocation
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
-from tallystick.cli.operator_support.settings_edits import read_text_and_values
 from tallystick.common.atomic_files import write_output
 from tallystick.common.fallback_tokens import read_unverified_claims
+from tallystick.deploy.credentials.tokens import load_issuer
+from tallystick.deploy.onboarding.token_issuers import add_revocation
+from tallystick.deploy.settings_edits import read_text_and_values
 from tallystick.server.auth.tokens import derive_token_id
 from tallystick.wallet.tabular.text_encoding import decode_secret
 

@@ -16,14 +16,14 @@ from tallystick.cli.operator_support.options import (
     load_node_settings,
 )
 from tallystick.cli.operator_support.output import fail, print_result, print_text
-from tallystick.cli.systemd.installer import (
+from tallystick.deploy.systemd.installer import (
     check_paths_visible,
     check_user_can_change,
     install_service,
     list_unreadable_credentials,
 )
-from tallystick.cli.systemd.service_users import assign_users
-from tallystick.cli.systemd.unit_files import Service
+from tallystick.deploy.systemd.service_users import assign_users
+from tallystick.deploy.systemd.unit_files import Service
 
 Name = Annotated[
     str,
@@ -81,7 +81,7 @@ def install_node(
     Makes the service's user the owner of the node's keys and data, and writes the systemd unit
     file. Run this command again after changing paths or ports, and after an upgrade.
     """
-    from tallystick.cli.systemd.service_requirements import (
+    from tallystick.deploy.systemd.service_requirements import (
         build_backup_task,
         build_node_service,
         build_tiles_task,
@@ -107,7 +107,7 @@ def install_books(
     """Install the books service under systemd, as a user that cannot read a node's keys. Requires
     root.
     """
-    from tallystick.cli.systemd.service_requirements import build_books_service
+    from tallystick.deploy.systemd.service_requirements import build_books_service
     from tallystick.services.books.config import load_config
 
     require_root(only_print)
@@ -124,7 +124,7 @@ def install_web3(
 ) -> None:
     """Install the web3 server as a systemd service that runs as the books service's system user.
     Requires root."""
-    from tallystick.cli.systemd.service_requirements import build_web3_service
+    from tallystick.deploy.systemd.service_requirements import build_web3_service
     from tallystick.services.books.config import load_config
 
     require_root(only_print)
@@ -141,7 +141,7 @@ def install_relay(
 ) -> None:
     """Install the relay as a systemd service that runs as the books service's system user. Requires
     root."""
-    from tallystick.cli.systemd.service_requirements import build_relay_service
+    from tallystick.deploy.systemd.service_requirements import build_relay_service
     from tallystick.services.relay.config import load_config
 
     require_root(only_print)
@@ -157,7 +157,7 @@ def install_hub(
     """Install the ISO 20022 gateway as a systemd service that runs as the books service's system
     user. Requires root.
     """
-    from tallystick.cli.systemd.service_requirements import build_gateway_service
+    from tallystick.deploy.systemd.service_requirements import build_gateway_service
     from tallystick.services.iso.config import load_config
 
     require_root(only_print)
@@ -173,7 +173,7 @@ def install_fraud(
     """Install the fraud service under systemd, as the books service's system user, with read-only
     access to the models. Requires root.
     """
-    from tallystick.cli.systemd.service_requirements import build_fraud_service
+    from tallystick.deploy.systemd.service_requirements import build_fraud_service
     from tallystick.services.fraud.config import load_config
 
     require_root(only_print)
@@ -192,7 +192,7 @@ def install_units(
     services: Sequence[Service], only_print: bool, as_json: bool, *, separate_users: bool = False
 ) -> None:
     """Print the units, or install them and print the command that starts them."""
-    from tallystick.cli.doctor.service_user import run_check_as_user
+    from tallystick.deploy.doctor.service_user import run_check_as_user
 
     services, warnings = assign_users(services, Path("/"), separate=separate_users)
     if only_print:

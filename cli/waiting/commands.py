@@ -12,10 +12,6 @@ from typing import Annotated, Any, Final
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.wallet_support.control_output import (
-    describe_control_findings,
-    format_control_finding,
-)
 from tallystick.cli.wallet_support.instruction_output import build_leg_document
 from tallystick.cli.wallet_support.options import Holder, Json
 from tallystick.cli.wallet_support.outcome_output import (
@@ -38,6 +34,10 @@ from tallystick.wallet._api.holds import parse_digest
 from tallystick.wallet.argument_checks import convert_refusals
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.account_limits import Limits, RuleUsage
+from tallystick.wallet.core.control_description import (
+    describe_control_findings,
+    format_control_finding,
+)
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError

@@ -5,12 +5,6 @@ from typing import Any, Final, NoReturn
 
 import typer
 
-from tallystick.cli.wallet_support.control_output import (
-    ControlTransaction,
-    describe_control,
-    describe_control_findings,
-    format_control_finding,
-)
 from tallystick.cli.wallet_support.instruction_output import (
     build_instruction_fields,
     format_instruction_lines,
@@ -24,7 +18,6 @@ from tallystick.cli.wallet_support.output import (
     show_json,
     show_pairs,
 )
-from tallystick.cli.wallet_support.queue_output import build_day_document, describe_queue_change
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.network.proofs.aml_findings import DECISIONS, FIRST_CONTROL_RULE
 from tallystick.network.proofs.governance_records import SCORE_MAX
@@ -57,6 +50,12 @@ from tallystick.wallet.core.change_description import (
     describe_change,
     format_score,
 )
+from tallystick.wallet.core.control_description import (
+    ControlTransaction,
+    describe_control,
+    describe_control_findings,
+    format_control_finding,
+)
 from tallystick.wallet.core.outcomes import (
     Accepted,
     Expired,
@@ -69,6 +68,7 @@ from tallystick.wallet.core.outcomes import (
     RuleFinding,
     Settled,
 )
+from tallystick.wallet.core.queue_description import build_day_document, describe_queue_change
 from tallystick.wallet.core.tx_builder import Terms
 
 EARLIER_ATTEMPT_HINT: Final = (

@@ -16,8 +16,8 @@ import msgspec
 import typer
 
 from tallystick.cli.wallet_support.approval_option import DeferredSigner
-from tallystick.cli.wallet_support.token_expiry import warn_before_expiry
 from tallystick.common.key_source import KeySource, parse_key_source
+from tallystick.deploy.credentials.token_files import warn_before_expiry
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.core.approvals import Signer

@@ -24,9 +24,9 @@ from localnet.production_bank import SERVICES
 from localnet.waiting import TIMEOUT_S
 from servers import postgres
 from servers.server_folder import ServerDirectory
-from tallystick.cli.bank.layout import HUB_TOKEN
 from tallystick.cli.controls.reports import STARTER_TEMPLATE
-from tallystick.cli.sandbox.founding import format_toml
+from tallystick.deploy.bank.layout import HUB_TOKEN
+from tallystick.deploy.sandbox.founding import format_toml
 
 
 @dataclass(frozen=True, slots=True)

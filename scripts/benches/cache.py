@@ -44,7 +44,7 @@ from localnet.network import (
 )
 from servers.redis_server import start_server
 from servers.server_folder import ServerDirectory, servers_root
-from tallystick.cli.sandbox.founding import format_toml
+from tallystick.deploy.sandbox.founding import format_toml
 from tallystick.wallet.transport.network_file import NetworkFile
 
 SERVERS: Final = {

@@ -13,7 +13,7 @@ import uvloop
 
 from benches.measurement import read_commands
 from localnet.network import LocalNetwork
-from tallystick.cli.bootstrap.network_init import BANK_BOOKS
+from tallystick.deploy.local_network.network_init import BANK_BOOKS
 from tallystick.network.proofs.feed_pages import FEED_PAGE
 from tallystick.services.books.config import load_config
 from tallystick.services.books.sync.block_follower import WAIT_MS

@@ -29,8 +29,8 @@ from benches.runner import BenchParser, run_and_report
 from localnet.errors import ScriptError
 from localnet.network import BOOKS, LocalNetwork, find_free_ports, tallystick_command
 from localnet.waiting import TIMEOUT_S, wait_until
-from tallystick.cli.bootstrap.network_init import BANK_BOOKS, NetworkPlan, create_network
 from tallystick.common.clock import unix_ms
+from tallystick.deploy.local_network.network_init import BANK_BOOKS, NetworkPlan, create_network
 
 VALIDATORS = 4
 WARM_UP_S = 2

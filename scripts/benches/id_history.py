@@ -22,7 +22,6 @@ from localnet.errors import ScriptError
 from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
 from localnet.waiting import wait_until
-from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.ids import AccountId
@@ -34,6 +33,7 @@ from tallystick.node.maintenance.id_history.entries import (
     EntryRange,
 )
 from tallystick.node.maintenance.id_history.store import IdStore
+from tallystick.node.maintenance.ledger_source import load_node_keys
 from tallystick.node.preflight import load_genesis
 from tallystick.node.storage.folder_contents import IDS_FOLDER
 from tallystick.wallet.client import Wallet

@@ -17,8 +17,8 @@ from localnet.errors import ScriptError
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork, find_free_ports, run_tallystick, tallystick_command
 from localnet.waiting import TIMEOUT_S, wait_until
-from tallystick.cli.bootstrap.network_init import BANK_BOOKS, NetworkPlan, create_network
 from tallystick.common.clock import unix_ms
+from tallystick.deploy.local_network.network_init import BANK_BOOKS, NetworkPlan, create_network
 from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.name_index import NameIndex

@@ -22,7 +22,7 @@ from localnet.network import (
     tallystick_command,
 )
 from localnet.waiting import wait_until
-from tallystick.cli.sandbox.founding import format_toml
+from tallystick.deploy.sandbox.founding import format_toml
 
 BIC_BY_BANK: Final = dict(zip(("bank-a", "bank-b", "bank-c", "bank-d"), BICS, strict=True))
 OFFICER: Final = "--token-file anna.jwt"

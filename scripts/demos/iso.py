@@ -34,8 +34,8 @@ from localnet.hub_messages import format_amount
 from localnet.network import OBSERVER, LocalNetwork
 from localnet.payment_hub import read_signed_amount
 from tallystick import Deal, Wallet
-from tallystick.cli.doctor.confidentiality import diagnose_bank_access
-from tallystick.cli.doctor.findings import Verdict
+from tallystick.deploy.doctor.confidentiality import diagnose_bank_access
+from tallystick.deploy.doctor.findings import Verdict
 from tallystick.services.books.config import load_config
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import open_vault

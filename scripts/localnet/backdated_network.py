@@ -20,13 +20,13 @@ from typing import Final
 from localnet.bulk_client import TransactionFactory, load_root_signer
 from localnet.errors import ScriptError
 from localnet.network import LocalNetwork, find_free_ports
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import invariant, require_present
 from tallystick.common.time_units import DAY_MS, MINUTE_MS
 from tallystick.consensus.accountability.double_sign_guard import DoubleSignGuard
 from tallystick.consensus.pbft.state import RECORD, EngineRecord
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.network.proofs.quorum_certificates import Certificate, CertVote
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
 from tallystick.network.wire.blocks import Header

@@ -22,11 +22,11 @@ from localnet.backdated_network import (
     write_history,
 )
 from localnet.network import OBSERVER, LocalNetwork
-from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.common.clock import unix_ms
 from tallystick.common.time_units import DAY_MS, MINUTE_MS
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.node.config import load_config
+from tallystick.node.maintenance.ledger_source import load_node_keys
 from tallystick.node.maintenance.replay.snapshot_keeper import SnapshotPolicy, SnapshotService
 from tallystick.services.fraud.synthetic.population import generate_population
 

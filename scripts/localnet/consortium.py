@@ -27,7 +27,7 @@ from localnet.network import (
 )
 from localnet.releases import release_command
 from localnet.waiting import TIMEOUT_S, wait_until
-from tallystick.cli.sandbox import founding
+from tallystick.deploy.sandbox import founding
 
 HOST = founding.HOST
 PORTS_PER_PARTY = 6

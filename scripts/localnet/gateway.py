@@ -16,7 +16,7 @@ from localnet.network import (
     get_first_port,
     tallystick_command,
 )
-from tallystick.cli.sandbox.founding import format_toml
+from tallystick.deploy.sandbox.founding import format_toml
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.services.books.app.processes import open_books

@@ -16,7 +16,7 @@ from localnet.errors import ScriptError
 from localnet.network import BOOKS
 from localnet.payment_hub import Message
 from localnet.production_bank import ProductionBank
-from tallystick.cli.bank.layout import HUB_TOKEN
+from tallystick.deploy.bank.layout import HUB_TOKEN
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
 PATH: Final = "/v1/iso20022"

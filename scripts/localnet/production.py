@@ -30,7 +30,7 @@ from localnet.root_key_safe import RootKeySafe
 from localnet.waiting import TIMEOUT_S
 from servers import patroni, postgres, softhsm
 from servers.server_folder import ServerDirectory, install_packages
-from tallystick.cli.sandbox.founding import ASSETS
+from tallystick.deploy.sandbox.founding import ASSETS
 
 CENTRAL_BANK, BANK_A, BANK_B = "central-bank", "bank-a", "bank-b"
 OPERATORS: Final = (CENTRAL_BANK, "east", "south", "west")

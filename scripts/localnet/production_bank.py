@@ -22,16 +22,16 @@ from localnet.releases import release_command
 from localnet.root_key_safe import RootKeySafe
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import BlockingWallet, LocalSigner
-from tallystick.cli.bank.layout import SETTINGS_FILE, BankFolder
-from tallystick.cli.sandbox import founding
-from tallystick.cli.sandbox.founding import (
+from tallystick.common.atomic_files import create_private_file
+from tallystick.deploy.bank.layout import SETTINGS_FILE, BankFolder
+from tallystick.deploy.sandbox import founding
+from tallystick.deploy.sandbox.founding import (
     APPROVERS,
     OFFICERS,
     TREASURER,
     create_keystore,
     format_toml,
 )
-from tallystick.common.atomic_files import create_private_file
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
 LISTED: Final = "Drovenhal Shipping"

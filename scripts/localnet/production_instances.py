@@ -23,9 +23,9 @@ from localnet.network import ChildProcess, find_free_ports, read_command_line
 from localnet.process_usage import list_children
 from localnet.production_bank import START_S_MAX, ProductionBank
 from localnet.releases import release_command
-from tallystick.cli.bank.instances import select_instance
-from tallystick.cli.bank.services import list_services
-from tallystick.cli.sandbox.founding import format_toml
+from tallystick.deploy.bank.instances import select_instance
+from tallystick.deploy.bank.services import list_services
+from tallystick.deploy.sandbox.founding import format_toml
 
 HOSTS: Final = {"a": "127.0.0.2", "b": "127.0.0.3"}
 LEASES: Final = {"gateway": "iso", "fraud": "fraud", "books": "follower"}

@@ -15,7 +15,7 @@ from pathlib import Path
 from localnet.consortium import Party, RootKeys
 from localnet.network import run_tallystick
 from servers.softhsm import SoftHsm
-from tallystick.cli.sandbox.founding import create_keystore
+from tallystick.deploy.sandbox.founding import create_keystore
 
 ROOT_TOKEN = "root"  # noqa: S105  # the label of a PKCS#11 token
 

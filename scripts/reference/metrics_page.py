@@ -1,7 +1,7 @@
 """Generates `metrics.md` from the calls that declare Prometheus metrics.
 
 Many metrics exist only in a running server with certain settings, so this module reads the
-declarations from the source code. `tests/unit/cli/alerts/test_metrics.py` compares the page with
+declarations from the source code. `tests/unit/deploy/alerts/test_metrics.py` compares the page with
 real registries.
 """
 

@@ -11,8 +11,8 @@ from typing import Any, Final, Literal, get_args, get_origin, get_type_hints
 from reference.docstrings import to_markdown
 from reference.formatting import escape, join_code_spans, render_link, render_page, render_table
 from reference.source import field_docstrings
-from tallystick.cli.bank.settings import BankSettings
 from tallystick.common.key_source import ExternalKey
+from tallystick.deploy.bank.settings import BankSettings
 from tallystick.node.config import NodeConfig
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.fraud.config import FraudConfig

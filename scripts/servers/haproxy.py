@@ -15,7 +15,7 @@ from localnet.errors import ScriptError
 from localnet.network import tallystick_command
 from localnet.waiting import wait_until
 from servers.server_folder import ServerDirectory, install_packages, run_program
-from tallystick.cli.edge.haproxy_socket import HaproxyAdmin
+from tallystick.deploy.proxies.haproxy_socket import HaproxyAdmin
 
 PORT = 7443
 """The default port for the nodes. The books service uses the next port."""

@@ -18,12 +18,12 @@ from localnet.errors import ScriptError
 from localnet.network import http_get
 from localnet.waiting import wait_until
 from servers.server_folder import ServerDirectory, install_packages
-from tallystick.cli.alerts.config_folder import (
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.alerts.config_folder import (
     MonitoringOptions,
     find_metrics_token,
     write_monitoring_config,
 )
-from tallystick.common.errors import OperationalError
 
 PORT: Final = 9090
 """The default port of Prometheus. Alertmanager uses the next port."""

@@ -12,7 +12,7 @@ from servers.server_folder import ServerDirectory
 from servers.softhsm import MODULE, SoftHsm
 from tallystick import LocalSigner
 from tallystick.__main__ import app
-from tallystick.cli.founding.node_process import is_node_running
+from tallystick.deploy.founding.node_process import is_node_running
 from tallystick.testing import free_base_port
 from tests.e2e.deployment.ceremony import Ceremony, wait_until
 

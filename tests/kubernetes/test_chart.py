@@ -24,8 +24,8 @@ import tallystick
 from localnet.network import ChildProcess
 from localnet.waiting import wait_until
 from servers.softhsm import MODULE, SoftHsm
-from tallystick.cli.alerts.prometheus_config import ALERTS
-from tallystick.cli.bank.kubernetes import CHART
+from tallystick.deploy.alerts.prometheus_config import ALERTS
+from tallystick.deploy.kubernetes.export import CHART
 from tallystick.network.pkcs11_session import TOKEN_LOCK
 from tallystick.node.storage.guard_file import GuardFile
 from tests.kubernetes.cluster import (

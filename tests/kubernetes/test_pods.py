@@ -30,7 +30,7 @@ from localnet.root_key_safe import RootKeySafe
 from localnet.waiting import wait_until
 from servers import postgres, softhsm
 from servers.server_folder import install_packages
-from tallystick.cli.sandbox import founding
+from tallystick.deploy.sandbox import founding
 from tests.e2e.deployment.container_engine import HSM_IMAGE, Engine, build_hsm_image
 from tests.e2e.deployment.debian_root import ROOT
 from tests.fork_server import ForkServer

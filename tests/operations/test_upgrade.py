@@ -23,7 +23,7 @@ from localnet.network import BOOKS
 from localnet.production_bank import START_S_MAX, ProductionBank
 from localnet.production_instances import LEASES
 from localnet.releases import find_release_unavailable_reason, unpack_previous_release
-from tallystick.cli.sandbox.founding import format_toml
+from tallystick.deploy.sandbox.founding import format_toml
 from tests.fork_server import ForkServer
 
 COMMIT, VERSION, OLD_LEVEL, NEW_LEVEL = "38c6d2d", "0.4.0", 8, 9

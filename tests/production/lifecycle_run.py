@@ -10,8 +10,8 @@ import pytest
 from localnet.production import ProductionNetwork
 from localnet.production_bank import ProductionBank
 from tallystick import BlockingWallet
-from tallystick.cli.sandbox.founding import create_keystore
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.deploy.sandbox.founding import create_keystore
 from tallystick.network import pkcs11_session
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.keys.signers import Signer

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from localnet.waiting import wait_until
-from tallystick.cli.doctor.findings import Verdict
-from tallystick.cli.doctor.id_history import diagnose_id_history
+from tallystick.deploy.doctor.findings import Verdict
+from tallystick.deploy.doctor.id_history import diagnose_id_history
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.tx_builder import parse_account, parse_id
 from tallystick.wallet.submission.used_ids import NoOutcome, UsedBefore, Word

@@ -9,7 +9,7 @@ import shutil
 import pytest
 
 from localnet.network import find_free_ports
-from tallystick.cli.sandbox.layout import PORT_COUNT, Sandbox
+from tallystick.deploy.sandbox.layout import PORT_COUNT, Sandbox
 from tests.sandbox.sandbox_process import SandboxProcess
 from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 

@@ -20,8 +20,8 @@ from typer.testing import CliRunner
 from localnet.waiting import wait_until
 from tallystick import WalletError
 from tallystick.__main__ import app
-from tallystick.cli.sandbox.certify.proxy import FaultProxy
-from tallystick.cli.sandbox.certify.scenarios import SCENARIOS, Certification, HubMistake
+from tallystick.deploy.sandbox.certify.proxy import FaultProxy
+from tallystick.deploy.sandbox.certify.scenarios import SCENARIOS, Certification, HubMistake
 from tallystick.hub import HubClient, build_payment
 from tallystick.hub.samples import CREDITOR, DEBTOR
 

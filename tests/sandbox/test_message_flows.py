@@ -11,7 +11,7 @@ import pytest
 from localnet.waiting import wait_until
 from reference.formatting import WIDTH, wrap
 from tallystick import hub
-from tallystick.cli.sandbox.certify.scenarios import INSTANT_ATTEMPTS
+from tallystick.deploy.sandbox.certify.scenarios import INSTANT_ATTEMPTS
 from tallystick.hub.samples import CREDITOR, DEBTOR, build_sample, format_message
 from tests.sandbox.sandbox_process import run_shell
 

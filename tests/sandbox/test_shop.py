@@ -21,7 +21,7 @@ import pytest
 from playwright.sync_api import Browser, Error
 
 from tallystick import BlockingWallet, Entry
-from tallystick.cli.sandbox.layout import Sandbox
+from tallystick.deploy.sandbox.layout import Sandbox
 from tallystick.testing import free_base_port
 from tests.e2e.browser import browser, chromium
 from tests.sandbox.sandbox_process import run_shell

@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 from playwright.sync_api import expect
 
 from localnet.waiting import wait_until
-from tallystick.cli.sandbox.layout import PORT_COUNT
+from tallystick.deploy.sandbox.layout import PORT_COUNT
 from tests.e2e.browser import DESKTOP, browser, chromium
 from tests.sandbox.sandbox_process import run_cli
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from localnet.waiting import wait_until
-from tallystick.cli.sandbox import trigger_values as values
+from tallystick.deploy.sandbox import trigger_values as values
 from tallystick.hub import build_payment, build_recall
 from tallystick.hub.samples import CREDITOR, DEBTOR, build_sample
 from tests.sandbox.sandbox_process import TIMEOUT_S, query_as, run_cli

@@ -10,7 +10,7 @@ from string import Template
 import pytest
 
 from localnet.waiting import wait_until
-from tallystick.cli.sandbox.layout import BASE_PORT
+from tallystick.deploy.sandbox.layout import BASE_PORT
 from tests.sandbox.sandbox_process import run_cli, run_shell
 
 DOCS = Path(__file__).parents[2] / "docs"

@@ -16,7 +16,11 @@ from typing import Any, Self, TypeVar
 from coincurve import PrivateKey
 
 from localnet.waiting import TIMEOUT_S
-from tallystick.cli.bootstrap.network_init import DEFAULT_PARAMETERS, NetworkPlan, create_network
+from tallystick.deploy.local_network.network_init import (
+    DEFAULT_PARAMETERS,
+    NetworkPlan,
+    create_network,
+)
 from tallystick.network.wire.genesis import Parameters, account_id
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.transactions import Issue

@@ -25,7 +25,7 @@ import aiohttp
 import msgspec
 import pytest
 
-from tallystick.cli.bootstrap.network_init import BANK_BOOKS
+from tallystick.deploy.local_network.network_init import BANK_BOOKS
 from tallystick.server.http.middleware import ROUTE_TABLE
 from tallystick.services.books.web.request_context import WEB_DEPENDENCIES
 from tallystick.services.books.web.sessions import CSRF_COOKIE, SESSION_COOKIE

@@ -16,9 +16,9 @@ from pathlib import Path
 from localnet.backdated_network import BlockWriter, copy_ledger
 from localnet.bulk_client import load_root_signer
 from localnet.network import LocalNetwork
-from tallystick.cli.bootstrap.network_init import BANK_BOOKS, NetworkPlan, create_network
 from tallystick.common.clock import unix_ms
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.deploy.local_network.network_init import BANK_BOOKS, NetworkPlan, create_network
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import (

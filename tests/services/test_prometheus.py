@@ -18,7 +18,7 @@ from localnet.network import BOOKS, OBSERVER, LocalNetwork, find_free_ports, get
 from localnet.waiting import wait_until
 from servers.prometheus import MonitoringServers, start_servers
 from servers.server_folder import ServerDirectory
-from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
+from tallystick.deploy.credentials.tokens import issue_token, load_issuer
 from tallystick.network.wire.genesis import chain_of, genesis_from_json, genesis_hash
 from tallystick.server.auth.tokens import Scope
 

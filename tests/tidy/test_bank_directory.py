@@ -20,9 +20,9 @@ ALLOWED = (
     "services/books/index/projection/table_generations.py",
     # Creating a network.
     "cli/bootstrap/commands.py",
-    "cli/bootstrap/local_network.py",
-    "cli/bootstrap/network_init.py",
-    "cli/founding/",
+    "deploy/local_network/foreground.py",
+    "deploy/local_network/network_init.py",
+    "deploy/founding/",
     # Recognizes a founder's descriptor, and handles admitted banks separately.
     "cli/onboarding/commands.py",
     # Reads the list in network.json, which has an admitted bank's own entry.

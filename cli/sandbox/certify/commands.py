@@ -11,10 +11,10 @@ import typer
 
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import EXIT_FAILED, fail, print_result
-from tallystick.cli.sandbox.certify.proxy import FaultProxy
-from tallystick.cli.sandbox.certify.scenarios import SCENARIOS, Certification, HubMistake
 from tallystick.cli.sandbox.commands import DEFAULT_FOLDER, Folder
-from tallystick.cli.sandbox.layout import Sandbox
+from tallystick.deploy.sandbox.certify.proxy import FaultProxy
+from tallystick.deploy.sandbox.certify.scenarios import SCENARIOS, Certification, HubMistake
+from tallystick.deploy.sandbox.layout import Sandbox
 from tallystick.hub import Customer
 from tallystick.hub.samples import DEBTOR
 

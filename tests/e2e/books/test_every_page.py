@@ -531,4 +531,4 @@ def test_only_the_books_service_and_the_verifier_have_pages() -> None:
         and (path.suffix == ".html" or (path.suffix == ".py" and b"text/html" in path.read_bytes()))
     ]
     # The sandbox only adds a banner to the pages of the books service; see tests/sandbox.
-    assert sources == ["cli/sandbox/web_proxy.py", "js/page.html"]
+    assert sources == ["deploy/sandbox/web_proxy.py", "js/page.html"]

@@ -10,7 +10,7 @@ import pytest
 
 from localnet.network import ChildProcess, find_free_ports, tallystick_command
 from tallystick import LocalSigner, open_signer
-from tallystick.cli.compliance import bank_setup
+from tallystick.deploy.compliance import bank_setup
 from tallystick.services.fraud.config import load_config
 from tallystick.services.fraud.model_builder import DatasetSize
 from tallystick.testing import RunningNetwork, running_network

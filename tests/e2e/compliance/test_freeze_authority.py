@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tallystick import LocalSigner, RestrictionFlag
-from tallystick.cli.bootstrap import tokens
+from tallystick.deploy.credentials import tokens
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, running_network

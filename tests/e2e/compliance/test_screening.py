@@ -13,8 +13,8 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick import BlockingWallet, Wallet
-from tallystick.cli.bootstrap import tokens
-from tallystick.cli.site.files import edit_settings
+from tallystick.deploy.credentials import tokens
+from tallystick.deploy.site.files import edit_settings
 from tallystick.network.proofs.uetr_ids import derive_claim_id, derive_payment_id
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason

@@ -16,9 +16,9 @@ from typer.testing import CliRunner, Result
 from localnet.waiting import wait_until
 from tallystick import BlockingWallet
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.network_runner import NetworkRunner
-from tallystick.cli.doctor.confidentiality import diagnose_bank_access
-from tallystick.cli.doctor.findings import Verdict
+from tallystick.deploy.doctor.confidentiality import diagnose_bank_access
+from tallystick.deploy.doctor.findings import Verdict
+from tallystick.deploy.local_network.network_runner import NetworkRunner
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.services.books.sync import resharding

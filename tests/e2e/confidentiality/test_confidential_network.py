@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
-from tallystick.cli.alerts.config_folder import MonitoringOptions, write_monitoring_config
 from tallystick.cli.bootstrap.commands import network_app
-from tallystick.cli.doctor.confidentiality import diagnose_bank_access, diagnose_node_access
-from tallystick.cli.doctor.findings import Verdict
 from tallystick.cli.edge.commands import edge_app
-from tallystick.cli.systemd.service_requirements import build_books_service
+from tallystick.deploy.alerts.config_folder import MonitoringOptions, write_monitoring_config
+from tallystick.deploy.doctor.confidentiality import diagnose_bank_access, diagnose_node_access
+from tallystick.deploy.doctor.findings import Verdict
+from tallystick.deploy.systemd.service_requirements import build_books_service
 from tallystick.node.config import load_config
 from tallystick.services.books.config import load_config as load_books_config
 from tallystick.testing import RunningNetwork, running_network

@@ -9,7 +9,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from tallystick.cli.operator_support.node_client import NodeClient
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
@@ -22,6 +21,7 @@ from tallystick.network.proofs.merkle import verify_consistency
 from tallystick.network.proofs.signed_notes import parse_note
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.genesis import EngineName
+from tallystick.node.maintenance.node_client import NodeClient
 from tallystick.testing import RunningNetwork, running_network
 
 ENGINES: tuple[EngineName, ...] = ("pbft", "raft")

@@ -14,9 +14,9 @@ from pathlib import Path
 from typer.testing import CliRunner, Result
 
 from tallystick.cli.bootstrap.commands import network_app
-from tallystick.cli.founding.party_folder import PartyFolder
 from tallystick.cli.members.commands import app as members_app
 from tallystick.cli.node.commands import node_app
+from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 

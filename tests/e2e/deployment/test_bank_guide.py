@@ -17,12 +17,12 @@ from types import SimpleNamespace
 import pytest
 
 from localnet.waiting import TIMEOUT_S, wait_until
-from tallystick.cli.bank import backup, checks
-from tallystick.cli.bank.backup import check_last_backup
-from tallystick.cli.bank.settings import read_bank_settings
-from tallystick.cli.bank.units import build_units
-from tallystick.cli.systemd.installed_units import UNITS_DIR
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank import backup, checks
+from tallystick.deploy.bank.backup import check_last_backup
+from tallystick.deploy.bank.settings import read_bank_settings
+from tallystick.deploy.bank.units import build_units
+from tallystick.deploy.systemd.installed_units import UNITS_DIR
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.keys.signers import LocalSigner

@@ -33,12 +33,12 @@ from typer.testing import CliRunner
 from servers.collector import run_collector
 from tallystick import BlockingWallet, LocalSigner, open_signer
 from tallystick.__main__ import app
-from tallystick.cli.bank import restored_folder, setup_run
-from tallystick.cli.bank.backup import check_last_backup
-from tallystick.cli.bank.checks import BankChecks
-from tallystick.cli.bootstrap.tokens import load_issuer
-from tallystick.cli.founding.node_process import is_node_running
 from tallystick.common.fallback_tokens import read_unverified_claims
+from tallystick.deploy.bank import restored_folder, setup_run
+from tallystick.deploy.bank.backup import check_last_backup
+from tallystick.deploy.bank.checks import BankChecks
+from tallystick.deploy.credentials.tokens import load_issuer
+from tallystick.deploy.founding.node_process import is_node_running
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.services.books.backup.sqlite_store import SqliteStore
 from tallystick.services.books.compliance.screening.signed_log import add_signature, list_proposals
@@ -868,7 +868,7 @@ def test_file_cannot_claim_a_branch_of_another_banks_bic(network, monkeypatch) -
     alpha.public_file.write_bytes(b"")
     assert "it is empty" in str(beta.set_up("--password-file", beta.root / "password")["warnings"])
     with monkeypatch.context() as patch:  # a dry run must not publish rules
-        patch.setattr("tallystick.cli.bank.monitoring_setup.synchronize_directories", None)
+        patch.setattr("tallystick.deploy.bank.monitoring_setup.synchronize_directories", None)
         report = alpha.set_up("--dry-run")
     assert not any("BANKDEFF500" in line for line in report["plan"])
     assert any("which is also yours" in warning for warning in report["warnings"])

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.founding.node_process import is_node_running
-from tallystick.cli.founding.party_folder import PartyFolder
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.deploy.founding.node_process import is_node_running
+from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.wallet.transport.descriptor_file import read_descriptor
 from tests.e2e.deployment.ceremony import DEADLINE_S, Ceremony, wait_until
 

@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from localnet.network import find_free_ports
-from tallystick.cli.bootstrap.local_network import run_validators
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.deploy.local_network.foreground import run_validators
 
 PATH = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
 OUTPUT = {

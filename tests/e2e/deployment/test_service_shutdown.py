@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.testing import free_base_port
 
 pytestmark = pytest.mark.real_exec

@@ -33,10 +33,10 @@ from localnet.network import (
     tallystick_command,
 )
 from tallystick import BlockingWallet, LocalSigner, Wallet
-from tallystick.cli.bootstrap import tokens
-from tallystick.cli.bootstrap.network_init import BANK_SCOPES
 from tallystick.common.atomic_files import create_private_file
 from tallystick.common.clock import unix_ms
+from tallystick.deploy.credentials import tokens
+from tallystick.deploy.local_network.network_init import BANK_SCOPES
 from tallystick.errors import BadFile, NotSent
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import ParticipantEntry

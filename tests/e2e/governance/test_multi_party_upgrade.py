@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 
 from tallystick import LocalSigner
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.tokens import create_issuer, issue_token, write_private_file
 from tallystick.contracts.protocol_levels import NEWEST
+from tallystick.deploy.credentials.tokens import create_issuer, issue_token, write_private_file
 from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, limit_logging_to_errors
 from tallystick.wallet.blocking import BlockingWallet

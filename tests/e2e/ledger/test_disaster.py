@@ -25,10 +25,10 @@ from localnet.releases import (
 )
 from tallystick import Settled
 from tallystick.cli.recover.commands import recover_app
-from tallystick.cli.recover.files import read_report
 from tallystick.consensus.accountability.double_sign_guard import generation_for_view
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.proofs.receipts import Receipt
+from tallystick.node.maintenance.disaster.files import read_report
 from tallystick.node.runtime.vote_signer import write_vote_key
 from tests.e2e.ledger.id_lookups import assert_id_is_remembered
 

@@ -18,9 +18,9 @@ from typer.testing import CliRunner
 from localnet.network import BUSY_S, OBSERVER, LocalNetwork, ScriptError, wait_until
 from localnet.releases import CURRENT_PYTHON, MixedNetwork, unpack_previous_release
 from tallystick.__main__ import app
-from tallystick.cli.doctor.findings import Verdict
-from tallystick.cli.doctor.id_history import diagnose_id_history
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.deploy.doctor.findings import Verdict
+from tallystick.deploy.doctor.id_history import diagnose_id_history
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.node.storage.key_sources import create_key_file
 from tallystick.node.storage.keyring import read_keyring_header

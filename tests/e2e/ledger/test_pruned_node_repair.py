@@ -21,10 +21,10 @@ import pytest
 from localnet.bulk_client import NodeClient, submit_until_final
 from localnet.network import OBSERVER, LocalNetwork, tallystick_command
 from localnet.payers import PaymentClients
-from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.pruning_boundary import first_stored_height
+from tallystick.node.maintenance.ledger_source import load_node_keys
 from tallystick.node.maintenance.prune.block_completion import LocalBlocks
 from tallystick.node.storage.store_factory import open_store
 

@@ -20,8 +20,8 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 from typer.testing import CliRunner
 
 from tallystick import ApprovalPending, BlockingWallet, LocalSigner
-from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.cli.wallet_support.output import exit_code_for_error
+from tallystick.deploy.credentials.tokens import issue_token, load_issuer
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.server.auth.tokens import Scope

@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.network.transport.tls import create_tls_identity
 
 NOW_MS = 1_700_000_000_000

@@ -7,7 +7,7 @@ from typer.testing import CliRunner
 
 from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.network.wire.transactions import LiftEpochLimit
 from tallystick.wallet.core import approvals, tx_builder
 

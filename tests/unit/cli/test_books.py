@@ -12,7 +12,7 @@ from tests.unit.cli.books_commands import run_books_init
 
 @pytest.fixture
 def network_folder(tmp_path):
-    from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
+    from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 
     create_network(NetworkPlan(tmp_path / "net", members=1, banks=1), 1_767_600_000_000)
     shutil.rmtree(tmp_path / "net" / "books")

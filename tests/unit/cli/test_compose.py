@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.common.errors import OperationalError
 from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP, Membership, RetiredValidator
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.node.composition import compose_node

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner, Result
 
-from tallystick.cli.bootstrap.network_init import OPERATOR, NetworkPlan, create_network
 from tallystick.cli.node import commands as operate
 from tallystick.cli.node.commands import node_app
+from tallystick.deploy.local_network.network_init import OPERATOR, NetworkPlan, create_network
 
 NOW_MS = 1_700_000_000_000
 DONE: dict[str, object] = {"handed_over": True, "leader": 2, "view": 6}

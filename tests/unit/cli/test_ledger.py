@@ -18,14 +18,14 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from localnet.waiting import TIMEOUT_S, wait_until
-from tallystick.cli.bootstrap.tokens import issue_token, load_issuer
 from tallystick.cli.ledger.commands import ledger_app
-from tallystick.cli.ledger.ledger_source import load_node_keys
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.credentials.tokens import issue_token, load_issuer
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config
 from tallystick.node.core.ledger import schema
+from tallystick.node.maintenance.ledger_source import load_node_keys
 from tallystick.node.maintenance.prune import pruner
 from tallystick.node.maintenance.verify.checked_reads import read_block
 from tallystick.node.storage.store_factory import NodeStore, open_store

@@ -8,14 +8,14 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tallystick.cli.ledger.ledger_source import (
+from tallystick.common.errors import OperationalError
+from tallystick.node.core.ledger import schema
+from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
+from tallystick.node.maintenance.ledger_source import (
     LedgerLocation,
     lock_data_folder,
     open_ledger_location,
 )
-from tallystick.common.errors import OperationalError
-from tallystick.node.core.ledger import schema
-from tallystick.node.maintenance.atomic_swap import find_unfinished_operation
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.maintenance.verify.procedure import verify
 from tallystick.node.storage.folder_lock import FolderNotWritable

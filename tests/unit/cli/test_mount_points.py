@@ -6,13 +6,13 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick.cli.bootstrap.commands import network_app
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
-from tallystick.cli.bootstrap.spare_node import prepare_spare
-from tallystick.cli.onboarding import node_setup
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
+from tallystick.deploy.onboarding import node_setup
+from tallystick.deploy.validator.spare_node import prepare_spare
 from tallystick.node.config import load_config
 from tallystick.node.storage.folder_contents import is_folder_unused, walk_user_entries
 from tests.unit.cli.books_commands import run_books_init
-from tests.unit.cli.onboarding.invitations import NOW_MS, prepare_node
+from tests.unit.deploy.onboarding.invitations import NOW_MS, prepare_node
 
 
 def make_fresh_volume(path: Path) -> Path:

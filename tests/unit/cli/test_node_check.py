@@ -18,8 +18,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from typer.testing import CliRunner, Result
 
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.node.commands import node_app
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.network.transport.tls import create_tls_identity, spki_hash
 from tallystick.node.composition import compose_node
 from tallystick.node.config import load_config

@@ -8,9 +8,9 @@ from typer.testing import CliRunner
 
 from servers.softhsm import SoftHsm
 from tallystick.cli.bootstrap.commands import network_app
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
-from tallystick.cli.bootstrap.spare_node import prepare_spare
 from tallystick.common.errors import InvariantError, OperationalError
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
+from tallystick.deploy.validator.spare_node import prepare_spare
 from tallystick.network.pkcs11_session import TOKEN_LOCK
 from tallystick.network.pkcs11_signing import TokenSigningKey
 from tallystick.network.transport.tls import create_client_context

@@ -10,8 +10,8 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.node import diagnostics
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 
 NOW_MS = 1_700_000_000_000
 

@@ -11,10 +11,10 @@ from typer.testing import CliRunner
 from localnet.waiting import wait_until
 from tallystick import Settled, load_genesis, verify_receipt
 from tallystick.cli.bootstrap.commands import network_app
-from tallystick.cli.bootstrap.network_runner import NetworkRunner
-from tallystick.cli.node import rotation_files
-from tallystick.cli.node.rotation_files import RotationFiles
 from tallystick.common.key_source import ExternalKey
+from tallystick.deploy.local_network.network_runner import NetworkRunner
+from tallystick.deploy.validator import rotation_files
+from tallystick.deploy.validator.rotation_files import RotationFiles
 from tallystick.network.pkcs11_session import TokenUri
 from tallystick.network.pkcs11_signing import has_token_key
 from tallystick.network.proofs.checkpoints import verify_checkpoint

@@ -12,8 +12,8 @@ from typer.testing import CliRunner
 from localnet.waiting import wait_until
 from tallystick import BlockingWallet, Settled, Timeouts, Wallet
 from tallystick.__main__ import app
-from tallystick.cli.bootstrap.network_runner import NetworkRunner
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.deploy.local_network.network_runner import NetworkRunner
 from tallystick.errors import WalletError
 from tallystick.node.composition import compose_node
 from tallystick.server.auth.tokens import TokenVerifier

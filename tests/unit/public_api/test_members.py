@@ -8,8 +8,8 @@ from typer.testing import CliRunner
 
 from localnet.waiting import wait_until
 from tallystick import Settled, verify_receipt
-from tallystick.cli.bootstrap.spare_node import PreparedSpare, prepare_spare
 from tallystick.cli.members import commands as membership
+from tallystick.deploy.validator.spare_node import PreparedSpare, prepare_spare
 from tallystick.node.config import load_config
 from tallystick.testing import RunningNetwork, free_base_port
 from tallystick.wallet.blocking import BlockingWallet

@@ -16,7 +16,7 @@ import docs
 import tallystick
 from reference.docstrings import to_markdown
 from reference.formatting import render_table, wrap
-from tallystick.cli.alerts.prometheus_config import ALERTS
+from tallystick.deploy.alerts.prometheus_config import ALERTS
 from tests.unit.public_api.glossary import read_renames
 
 ROOT = Path(__file__).resolve().parents[3]

@@ -6,13 +6,13 @@ import pytest
 from joserfc import jwt
 from prometheus_client import CollectorRegistry
 
-from tallystick.cli.bootstrap.tokens import (
+from tallystick.common.fallback_tokens import derive_fallback_token
+from tallystick.deploy.credentials.tokens import (
     create_issuer,
     issue_token,
     load_issuer,
     rotate_issuer_key,
 )
-from tallystick.common.fallback_tokens import derive_fallback_token
 from tallystick.network.wire.errors import Refused
 from tallystick.server import bounds
 from tallystick.server.auth.key_rotation import ROTATIONS_MAX

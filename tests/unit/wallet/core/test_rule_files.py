@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.cli.bootstrap.network_init import NetworkPlan, create_network
 from tallystick.cli.controls.reports import STARTER_TEMPLATE
 from tallystick.contracts.aml.explanations import describe_row, explain_control_finding
 from tallystick.contracts.aml.measures import MEASURES
 from tallystick.contracts.aml.profile import MISSING
+from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.network.proofs.aml_findings import Finding2
 from tallystick.network.proofs.control_records import StoredLimitSet, limit_set_digest
 from tallystick.network.proofs.governance_records import SCORES_OFF, Limit, ScoreRule

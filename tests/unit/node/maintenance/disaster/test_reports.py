@@ -5,7 +5,6 @@ from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from tallystick.cli.recover.commands import recover_app
-from tallystick.cli.recover.files import build_plan_from_files, read_plan, write_plan, write_report
 from tallystick.common.errors import OperationalError
 from tallystick.contracts.protocol_levels import LEVELS, level_digest
 from tallystick.network.wire.genesis import genesis_to_json
@@ -13,6 +12,12 @@ from tallystick.network.wire.transactions import ActivateSpare, RaiseLevel, Read
 from tallystick.network.wire.vote_signing import ready_message
 from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.block_data import BLOCK_DATA
+from tallystick.node.maintenance.disaster.files import (
+    build_plan_from_files,
+    read_plan,
+    write_plan,
+    write_report,
+)
 from tallystick.node.maintenance.disaster.plan import describe_plan
 from tallystick.node.maintenance.disaster.report import sign_report
 from tallystick.node.maintenance.repair.safety_state import recover_commitments

@@ -14,8 +14,8 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from tallystick.cli.doctor.books_shards import diagnose_shards
-from tallystick.cli.doctor.findings import Verdict
+from tallystick.deploy.doctor.books_shards import diagnose_shards
+from tallystick.deploy.doctor.findings import Verdict
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.config import load_config
 from tallystick.wallet.client import Wallet

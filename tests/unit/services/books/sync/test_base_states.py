@@ -15,8 +15,8 @@ import msgspec
 import pytest
 from sqlalchemy import select
 
-from tallystick.cli.bank import checks
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank import checks
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
 from tallystick.network.proofs.base_state import HEIGHT_KEY, BaseStateBuilder
 from tallystick.network.proofs.payment_refs import get_payment_reference

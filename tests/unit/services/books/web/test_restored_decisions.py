@@ -7,7 +7,7 @@ import pytest
 from sqlalchemy import delete, insert, select, text
 
 from localnet.waiting import TIMEOUT_S
-from tallystick.cli.compliance.checks import _BankChecks
+from tallystick.deploy.compliance.checks import _BankChecks
 from tallystick.network.iso20022.values import Original, PaymentIds
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import Refused

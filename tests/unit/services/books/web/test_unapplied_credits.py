@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import delete, update
 
 from tallystick import LocalSigner
-from tallystick.cli.bank.signing_setup import update_log
+from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.books.compliance.alerts.tables import ALERTS
 from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id

@@ -6,8 +6,8 @@ from msgspec.structs import replace
 from sqlalchemy import delete, insert, select, update
 
 from tallystick import LocalSigner
-from tallystick.cli.bank.signing_setup import update_log
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.backup.screening_state import (
     merge_screening_state,

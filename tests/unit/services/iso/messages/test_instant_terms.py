@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from tallystick.cli.bank import instant_checks
-from tallystick.cli.bank.instant_checks import has_closed_hours
+from tallystick.deploy.bank import instant_checks
+from tallystick.deploy.bank.instant_checks import has_closed_hours
 from tallystick.network.proofs.business_calendar import NO_CALENDAR, CalendarRecord
 from tallystick.network.wire.transactions.queues import BusinessDay
 from tallystick.services.iso.messages import instant_terms

@@ -1,0 +1,262 @@
+"""Backs up everything that a bank needs on a new machine, and verifies the latest backup.
+
+A backup is two folders with the same name, for separate media. One has the books database and the
+ledger. The other has the keys that decrypt them, and the settings and other keys in the bank's
+folder. Neither has a root key or the double-sign guard.
+"""
+
+import shutil
+from collections.abc import Iterator, Mapping
+from contextlib import closing, suppress
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from pathlib import Path
+from shlex import join
+from typing import Final
+
+import msgspec
+import typer
+
+from tallystick.cli.ledger.backup import write_backup
+from tallystick.cli.operator_support.output import format_error
+from tallystick.common.atomic_files import sync_file, write_output
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.restore_record import BACKUP_RECORD, RESTORE_RECORD
+from tallystick.deploy.bank.root_key_files import list_root_key_files
+from tallystick.deploy.bank.services import BOOKS, FRAUD, GATEWAY, NODE, RUN_FOLDER, SETTINGS_FILES
+from tallystick.deploy.doctor.findings import Finding, error_finding, ok_finding, warning_finding
+from tallystick.deploy.founding.node_process import is_node_running
+from tallystick.deploy.local_network.network_init import OPERATOR
+from tallystick.node.config import NodeConfig
+from tallystick.node.config import load_config as load_node
+from tallystick.node.maintenance.backup import manifest as ledger_manifest
+from tallystick.node.maintenance.backup import restore as ledger_restore
+from tallystick.node.maintenance.backup.retention import BackupSeries
+from tallystick.node.maintenance.backup.writer import BackupWriter
+from tallystick.node.maintenance.ledger_source import load_node_keys
+from tallystick.node.preflight import load_genesis
+from tallystick.server.http.credential_store import KEY_CACHE_FOLDER
+from tallystick.services.books.backup import manifest as books_manifest
+from tallystick.services.books.backup.creation import create_backup, read_database_identity
+from tallystick.services.books.backup.manifest import hash_file, verify_checksum
+from tallystick.services.books.backup.reporting import report_backup
+from tallystick.services.books.backup.stores import open_backup_store
+from tallystick.services.books.config import database_url
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.fraud.config import load_config as load_fraud
+from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.personal_data.key_merge import open_key_backup
+from tallystick.services.personal_data.vault import open_vault
+
+AGE_MAX: Final = timedelta(hours=26)
+"""The age at which a nightly backup is overdue. The alert BackupOverdue uses the same limit."""
+_FAILURE: Final = Path(RUN_FOLDER, "last-backup-error.txt")
+_IDENTITY_FILES: Final = ("genesis.json", "descriptor.json")
+"""They identify the network and the bank, and never change."""
+_NESTED: Final = (
+    "One of --to and --keys-to is inside the other, so its copy has the data and the keys."
+)
+_COPIED: Final = (
+    *("bank.toml", "setup-state.json", "network.json", "genesis.json", "founding.json"),
+    *("party.json", "descriptor.json", "seed-replaced"),
+    *("banks", "books", "fraud", "iso", "keys", "node", "profiles", "tokens"),
+)
+"""What is copied from the bank's folder. Anything else may be a root key."""
+_SKIPPED: Final = (
+    "*.sqlite",
+    "*.sqlite[-.]*",
+    "*.log",
+    "*.witness",
+    "*.pid",
+    ".*",
+    "*.instance-*",
+    KEY_CACHE_FOLDER,
+)
+
+
+class BankBackup(msgspec.Struct, frozen=True):
+    """A backup's manifest, which both of its folders and the bank's folder have."""
+
+    created_at: datetime
+    data: str
+    keys: str
+    books: str
+    """The folder for `books restore`."""
+    ledger: str | None
+    """The folder for `ledger restore`. None unless the bank has a validator."""
+    files: dict[str, str]
+    """The SHA-256 of each file in the subfolder `folder` of `keys`."""
+
+
+def back_up_bank(folder: Path, to: Path, keys_to: Path, keep: int | None) -> BankBackup:
+    """Write a backup while the services may be running, and keep only this bank's latest `keep`.
+
+    Print any warnings, and record the outcome for the alerts and `bank check`.
+    """
+    config = folder / SETTINGS_FILES[BOOKS]
+    (folder / RUN_FOLDER).mkdir(0o700, exist_ok=True)
+    try:
+        with report_backup(database_url(load_books(config), config.parent)):
+            backup, warnings = _rotate_backups(folder, to.resolve(), keys_to.resolve(), keep)
+    except Exception as error:
+        with suppress(OSError):
+            write_output(folder / _FAILURE, format_error(error).encode(), private=True)
+        raise
+    (folder / _FAILURE).unlink(missing_ok=True)
+    for warning in warnings:
+        typer.echo(f"warning: {warning}", err=True)
+    return backup
+
+
+def _rotate_backups(
+    folder: Path, to: Path, keys_to: Path, keep: int | None
+) -> tuple[BankBackup, list[str]]:
+    if to == keys_to or to.is_relative_to(folder) or keys_to.is_relative_to(folder):
+        raise OperationalError(f"--to and --keys-to must be two different folders outside {folder}")
+    owner = _format_owner({name: hash_file(folder / name) for name in _IDENTITY_FILES})
+    series, now = BackupSeries((to, keys_to), owner, _find_owner), datetime.now(UTC)
+    with series.add_backup(now) as (data, keys):
+        config = folder / SETTINGS_FILES[BOOKS]
+        settings = load_books(config)
+        store = open_backup_store(database_url(settings, config.parent))
+        with closing(open_vault(settings, config)) as vault:
+            books = create_backup(store, vault.keys, data, keys).folder
+        ledger = _back_up_ledger(folder, data / "ledger")
+        files = {name: _copy(folder / name, keys / "folder" / name) for name in _list_files(folder)}
+        backup = BankBackup(now, str(data), str(keys), str(books), ledger, files)
+        content = msgspec.json.format(msgspec.json.encode(backup))
+        write_output(keys / "folder" / RESTORE_RECORD, content, private=True)
+        for destination in (data, keys):
+            write_output(destination / "manifest.json", content, private=True)
+    write_output(folder / BACKUP_RECORD, content, private=True)
+    warnings = [f"{_NESTED} Use separate media."] if _are_nested(to, keys_to) else []
+    if keep is not None:
+        warnings += series.delete_older(keys, keep) + series.delete_older(data, keep)
+    return backup, warnings
+
+
+def _format_owner(checksums: Mapping[str, str]) -> str:
+    return " ".join(checksums[name] for name in _IDENTITY_FILES)
+
+
+def _find_owner(backup: Path) -> str:
+    """Return the owner of a backup of release 0.4.0, which has no label, or ""."""
+    try:
+        content = (backup / "manifest.json").read_bytes()
+        return _format_owner(msgspec.json.decode(content, type=BankBackup).files)
+    except (OSError, KeyError, msgspec.DecodeError):
+        return ""
+
+
+def _are_nested(first: Path, second: Path) -> bool:
+    return first.is_relative_to(second) or second.is_relative_to(first)
+
+
+def _load_node(folder: Path) -> NodeConfig | None:
+    config = folder / SETTINGS_FILES[NODE]
+    return load_node(config, files=False) if config.exists() else None
+
+
+def _back_up_ledger(folder: Path, destination: Path) -> str | None:
+    node = _load_node(folder)
+    if node is None or node.role == "observer":  # which downloads the ledger again
+        return None
+    token = folder / "tokens" / f"{OPERATOR}.jwt" if is_node_running(node.source) else None
+    keys = load_node_keys(node)
+    key = keys[-1] if keys else None
+    write_backup(node, partial(BackupWriter, destination, load_genesis(node), key=key), token)
+    return str(destination)
+
+
+def _list_files(folder: Path) -> list[str]:
+    """Return the settings and keys to copy, relative to the bank's folder."""
+    excluded: list[Path | None] = [load_gateway(folder / SETTINGS_FILES[GATEWAY]).folder]
+    if (folder / SETTINGS_FILES[FRAUD]).exists():
+        excluded.append(load_fraud(folder / SETTINGS_FILES[FRAUD]).state)
+    if (node := _load_node(folder)) is not None:
+        excluded += [node.data, node.guard, node.storage.archive, node.storage.snapshots]
+    excluded_paths = {path.resolve() for path in (*excluded, *list_root_key_files(folder)) if path}
+
+    def walk(path: Path) -> Iterator[Path]:
+        if path.resolve() in excluded_paths or any(map(path.match, _SKIPPED)):
+            return
+        if path.is_dir():
+            for child in sorted(path.iterdir()):
+                yield from walk(child)
+        elif path.is_file():
+            yield path
+
+    return [str(path.relative_to(folder)) for name in _COPIED for path in walk(folder / name)]
+
+
+def _copy(source: Path, target: Path) -> str:
+    target.parent.mkdir(parents=True, exist_ok=True)
+    shutil.copy(source, target)
+    sync_file(target)
+    return hash_file(target)
+
+
+def check_last_backup(folder: Path) -> Iterator[Finding]:
+    """Check that the latest backup is intact, recent, and has today's keys and settings."""
+    command = ["tallystick", "bank", "backup", str(folder)]
+    if (folder / _FAILURE).exists():
+        message = f"The last attempt failed: {(folder / _FAILURE).read_text('utf-8')}."
+        yield warning_finding("backup", message, "Fix that cause, and repeat `bank backup`.")
+    if not (folder / BACKUP_RECORD).exists():
+        remedy = f"{join(command)} --to DIR --keys-to OTHER_DIR --keep 7"
+        yield error_finding("backup", "No backup has been made with `bank backup`.", remedy)
+        return
+    backup = msgspec.json.decode((folder / BACKUP_RECORD).read_bytes(), type=BankBackup)
+    data, keys = Path(backup.data), Path(backup.keys)
+    remedy = join([*command, "--to", str(data.parent), "--keys-to", str(keys.parent)])
+    subject = f"The backup of {backup.created_at:%Y-%m-%d %H:%M} UTC"
+    try:
+        _verify_backup(folder, backup)
+    except (OSError, OperationalError) as error:
+        message = f"{subject} would not restore: {format_error(error)}."
+        yield error_finding("backup", message, remedy)
+        return
+    if datetime.now(UTC) - backup.created_at > AGE_MAX:
+        yield warning_finding("backup", f"{subject} is more than a day old.", remedy)
+    elif backup.created_at > datetime.now(UTC):
+        yield warning_finding("backup", f"{subject} is dated in the future.", remedy)
+    else:
+        contents = "books, gateway messages, keys" + (", ledger" if backup.ledger else "")
+        yield ok_finding("backup", f"{subject} is intact: {contents}.")
+    changed = [
+        name for name in _list_files(folder) if hash_file(folder / name) != backup.files.get(name)
+    ]
+    if changed:
+        yield warning_finding("backup", f"Changed since the backup: {', '.join(changed)}.", remedy)
+    if _are_nested(data.parent, keys.parent):
+        yield warning_finding("backup", _NESTED, "Use separate media.")
+    if folder.stat().st_dev in (data.stat().st_dev, keys.stat().st_dev):
+        message = "The backup is on the same file system as the bank, and would be lost with it."
+        yield warning_finding("backup", message, "Back up to another disk or machine.")
+
+
+def _verify_backup(folder: Path, backup: BankBackup) -> None:
+    """Make the checks with which `books restore` and `ledger restore` begin."""
+    books = Path(backup.books)
+    manifest = books_manifest.read_manifest(books)
+    verify_checksum(books / books_manifest.STORE_FILES[manifest.engine], manifest.store_sha256)
+    if manifest.store_secret is not None and manifest.keys_file is not None:
+        verify_checksum(books / manifest.keys_file, manifest.keys_sha256)
+        with open_key_backup(books / manifest.keys_file, manifest.store_secret):
+            pass
+    config = folder / SETTINGS_FILES[BOOKS]
+    store = open_backup_store(database_url(load_books(config), config.parent))
+    secret: bytes | None = None
+    with suppress(OperationalError):  # the backup matters most when the database is down
+        _, secret = store.try_read(read_database_identity) or (None, None)
+    if store.engine != manifest.engine or secret not in (None, manifest.store_secret):
+        raise OperationalError("it was made from another books database")
+    for name, checksum in backup.files.items():
+        verify_checksum(Path(backup.keys, "folder", name), checksum)
+    if backup.ledger is not None and (node := _load_node(folder)) is not None:
+        ledger = Path(backup.ledger)
+        contents = ledger_manifest.read_manifest(ledger)
+        ledger_restore.check_genesis(ledger, contents, load_genesis(node))
+        for entry in contents.files:
+            ledger_restore.read_backup_file(ledger, entry)
+        next(ledger_restore.read_backup_rows(ledger, contents, load_node_keys(node)), None)

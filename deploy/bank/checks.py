@@ -1,0 +1,420 @@
+"""Collects the findings of `tallystick bank check`. It opens no signing key and changes nothing.
+
+A check that cannot be made is an error of the capabilities that it covers, and the others go on.
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+import aiohttp
+import msgspec
+
+from tallystick.cli.operator_support.output import format_error
+from tallystick.cli.wallet_support.wallet_factory import load_token_file
+from tallystick.common.errors import OperationalError
+from tallystick.common.time_units import DAY_S
+from tallystick.deploy.bank.backup import check_last_backup
+from tallystick.deploy.bank.instances import is_local
+from tallystick.deploy.bank.instant_checks import check_instant_payments
+from tallystick.deploy.bank.layout import (
+    FRAUD_TOKEN,
+    GATEWAY_TOKEN,
+    HUB_TOKEN,
+    PAYEES_TOKEN,
+    BankFolder,
+)
+from tallystick.deploy.bank.ledger_checks import (
+    APPROVE,
+    RECEIVE,
+    RESTORE,
+    SCREEN,
+    SEND,
+    LedgerState,
+    Result,
+    check_ledger_state,
+    fetch_ledger_state,
+)
+from tallystick.deploy.bank.restored_folder import check_lost_revocations
+from tallystick.deploy.bank.root_key_files import list_root_key_files
+from tallystick.deploy.bank.services import (
+    BOOKS,
+    FRAUD,
+    GATEWAY,
+    NODE,
+    PROBE_TIMEOUT_S,
+    BankService,
+    list_services,
+)
+from tallystick.deploy.bank.settings import SettingsFile, is_loopback, to_login
+from tallystick.deploy.bank.setup_context import read_state
+from tallystick.deploy.bank.staff_checks import check_staff
+from tallystick.deploy.bank.token_renewal import COPY_REMEDY, describe_expiring_copies
+from tallystick.deploy.compliance.checks import check_bank
+from tallystick.deploy.doctor.account_seeds import diagnose_seeds
+from tallystick.deploy.doctor.clock import diagnose_clock
+from tallystick.deploy.doctor.confidentiality import diagnose_bank_access
+from tallystick.deploy.doctor.disk import diagnose_disk
+from tallystick.deploy.doctor.findings import (
+    Finding,
+    Verdict,
+    error_finding,
+    ok_finding,
+    warning_finding,
+)
+from tallystick.deploy.founding.party_config import LAUNCH_TOKENS, read_charter_time_zone
+from tallystick.deploy.founding.party_folder import PartyFolder
+from tallystick.network.transport.tls import spki_hash
+from tallystick.network.wire.errors import Refused
+from tallystick.server.process.credential_expiry import CredentialKind, read_expiry
+from tallystick.services.books.compliance.screening.policy import Policy
+from tallystick.services.books.compliance.screening.signed_log import read_policy
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.fraud.config import load_config as load_fraud
+from tallystick.services.fraud.config import query_books
+from tallystick.services.fraud.screening.list_removals import describe_proposals
+from tallystick.services.iso.commands import GatewayAdmin, open_gateway_admin
+from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.iso.delivery.local_identity import LocalGateway
+from tallystick.services.iso.interbank.bank_file import read_bank_file
+from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.services.iso.payment.payment_lookup import describe_gap
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.control_builder import DELEGATED_ROLES
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.transport.http import describe_connection_error
+from tallystick.wallet.transport.network_file import NetworkFile
+from tallystick.wallet.transport.tls import Credentials, create_pinned_tls_context
+
+CAPABILITIES: Final = (SEND, RECEIVE, SCREEN, APPROVE, RESTORE)
+EXPIRY_WARNING_S: Final = 30 * DAY_S
+_PAYMENTS: Final = (SEND, RECEIVE, SCREEN, APPROVE)
+_DEPENDENT_CAPABILITIES: Final[dict[str, tuple[str, ...]]] = {
+    NODE: _PAYMENTS,
+    BOOKS: _PAYMENTS,
+    FRAUD: (SEND, SCREEN),
+    GATEWAY: (SEND, RECEIVE),
+}
+"""What fails without each service."""
+
+
+class BankChecks:
+    """The checks of one bank's folder. The constructor raises if a settings file is invalid."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = BankFolder(folder)
+        self._file = SettingsFile(folder)
+        self._file.raise_problems()
+        self._settings = self._file.settings
+        self._services = list_services(folder)
+        self._gateway = load_gateway(self._folder.gateway_config)
+        self._books = load_books(self._folder.books_config)
+        self._ledger_state: LedgerState | None = None
+        self._setup = f"tallystick bank setup {quote(str(folder))}"
+        self._run = f"tallystick bank run {quote(str(folder))}"
+
+    def collect(self) -> list[Result]:
+        """Run every check."""
+        checks: tuple[tuple[str, tuple[str, ...], Callable[[], Iterable[Result]]], ...] = (
+            ("services", _PAYMENTS, self.check_services),
+            ("ledger", _PAYMENTS, self.check_ledger),
+            ("gateways", (SEND, RECEIVE), self.check_gateways),
+            ("screening", (SCREEN,), self.check_screening),
+            ("four eyes", (SCREEN,), self.check_four_eyes),
+            ("backup", (RESTORE,), self.check_backup),
+            ("files", (), self.check_files),
+            ("time zone", (), self.check_time_zone),
+            ("instant", (), self.check_instant),
+            ("machine", (), self.check_machine),
+        )
+        results: list[Result] = []
+        for subject, capabilities, check in checks:
+            try:
+                results.extend(check())
+            except (OSError, OperationalError, Refused, WalletError, msgspec.DecodeError) as error:
+                message = f"Could not be checked: {_describe_error(error)}"
+                remedy = "Fix that cause and the errors above, and check again."
+                results.append((capabilities, error_finding(subject, message, remedy)))
+        return results
+
+    def check_services(self) -> Iterator[Result]:
+        """Check every instance. A failure is only a warning while another instance is ready."""
+        for name, capabilities in _DEPENDENT_CAPABILITIES.items():
+            findings = []
+            if name != NODE and self._settings.instance:
+                for instance in self._settings.instance:
+                    service = list_services(self._folder.path, instance).get(name)
+                    is_private = service and service.listen and is_loopback(service.listen.host)
+                    if service and (is_local(instance) or not is_private):
+                        findings.append(self._check_service(service, instance.name))
+                if name in self._services and not findings:
+                    message = "Not checked, because it listens only on loopback."
+                    yield (), warning_finding(name, message, "Run this command on an instance.")
+            elif name != FRAUD and name in self._services:  # `check_screening` covers that one
+                findings.append(self._check_service(self._services[name]))
+            has_ready = any(finding.severity is Verdict.OK for finding in findings)
+            for finding in findings:
+                severity = min(finding.severity, Verdict.WARNING) if has_ready else finding.severity
+                # The checks of the ledger and the books service fail if no fallback works either.
+                has_fallback = name == NODE and NetworkFile.load(self._books.network).fallbacks
+                yield () if has_fallback else capabilities, replace(finding, severity=severity)
+
+    def _check_service(self, service: BankService, instance: str = "") -> Finding:
+        subject = f"{service.name} {instance}".rstrip()
+        if service.listen is None:
+            message = "It has no `listen` address, so other banks cannot reach it."
+            return warning_finding(subject, message, self._setup)
+        if (problems := service.fetch_problems()) is None:
+            remedy = f"{self._run} --instance {instance}" if instance else self._run
+            return error_finding(subject, f"No response at {service.listen}.", remedy)
+        if problems:
+            doctor = f"tallystick doctor --config {quote(str(service.config))}"
+            remedy = doctor if service.name == NODE else "See the service's log."
+            return error_finding(subject, f"Not ready: {'; '.join(problems)}.", remedy)
+        return ok_finding(subject, f"Ready at {service.listen}.")
+
+    def check_ledger(self) -> Iterator[Result]:
+        network, token = self._books.network, self._gateway.token
+
+        async def fetch_state() -> LedgerState:
+            async with Wallet.connect(network, token=load_token_file(token)) as wallet:
+                state = await fetch_ledger_state(wallet, self._gateway.account)
+                self._file.resolve_assets(wallet.terms.exponents)
+                self._file.raise_problems()
+                return state
+
+        if not self._gateway.account:
+            message = "The gateway pays from the root account."
+            yield (SEND, APPROVE), error_finding("account", message, self._setup)
+            return
+        state = asyncio.run(fetch_state())
+        yield from check_ledger_state(state, self._file.settings, self._setup)
+        self._ledger_state = state
+        for finding in (*diagnose_seeds(network, token), *diagnose_bank_access(network, token)):
+            if finding.severity is not Verdict.OK:
+                yield (), finding
+
+    def check_gateways(self) -> list[Result]:
+        async def check() -> list[Result]:
+            async with open_gateway_admin(self._gateway) as admin:
+                own_finding = await self._check_own_gateway(admin)
+                peer_findings = await self._check_other_gateways(admin)
+                results: list[Result] = [
+                    ((RECEIVE,), own_finding),
+                    *await self._check_history(admin),
+                ]
+            return [*results, *(((SEND,), entry) for entry in peer_findings)]
+
+        return asyncio.run(check())
+
+    async def _check_history(self, admin: GatewayAdmin) -> list[Result]:
+        bank = LocalGateway(self._gateway.card, self._gateway.card_keys).card.bank
+        gap = await admin.books.run_query_on_any_schema(partial(describe_gap, bank=bank))
+        remedy = f"tallystick books fill-gaps --config {quote(str(self._folder.books_config))}"
+        return [((SEND, RECEIVE), error_finding("history", gap, remedy))] if gap else []
+
+    async def _check_own_gateway(self, admin: GatewayAdmin) -> Finding:
+        descriptor = LocalGateway(self._gateway.card, self._gateway.card_keys).card
+        try:
+            await admin.cards.check(descriptor)
+        except Refused as error:
+            return error_finding("descriptor", f"It is invalid: {error.detail}.", self._setup)
+        if descriptor.tls_key_hash != spki_hash(self._books.tls_certificate.read_bytes()):
+            return error_finding("descriptor", "It names another TLS key.", self._setup)
+        if problem := await _probe_gateway(descriptor):
+            remedy = "Check `gateway` in bank.toml, and your firewall."
+            return warning_finding("descriptor", problem, remedy)
+        return ok_finding("descriptor", f"Other banks are told to use {descriptor.url}.")
+
+    async def _check_other_gateways(self, admin: GatewayAdmin) -> list[Finding]:
+        """Return an error only if no bank can be paid, because one bank's outage is not ours."""
+        remedy = f"Put its current bank file in {self._settings.exchange}, and run: {self._setup}"
+
+        async def check(bank: int, name: str) -> Finding:
+            try:
+                descriptor = await admin.cards.get_approved_descriptor(bank)
+            except Refused as error:
+                return warning_finding(name, f"It cannot be paid: {error.detail}.", remedy)
+            if problem := await _probe_gateway(descriptor):
+                advice = f"Contact that bank. If it has a new bank file, run: {self._setup}"
+                return warning_finding(name, problem, advice)
+            return ok_finding(name, f"Its gateway is ready at {descriptor.url}.")
+
+        files = self._folder.bank_files.glob("*.json")  # a descriptor outlives its bank file
+        listed = {read_bank_file(path).gateway.bank for path in files}
+        known = {name: card.bank for card, name in await admin.known() if card.bank in listed}
+        findings = list(await asyncio.gather(*(check(bank, name) for name, bank in known.items())))
+        findings += [
+            warning_finding(name, "Its gateway is unknown.", remedy)
+            for name in self._settings.banks
+            if name.casefold() not in map(str.casefold, known)
+        ]
+        if all(finding.severity is not Verdict.OK for finding in findings):
+            advice = f"Exchange bank files with another bank, and run: {self._setup}"
+            advice = "See the warnings above." if findings else advice
+            findings.append(error_finding("gateways", "No other bank can be paid.", advice))
+        return findings
+
+    def check_screening(self) -> Iterator[Result]:
+        """Run the checks of `compliance check`, with the remedies that apply to a `bank.toml`."""
+        edit = f"Correct bank.toml, and run: {self._setup}"
+        remedies = {
+            "tallystick compliance init": edit,
+            "tallystick fraud run": self._run,
+            "tallystick payees import": f"tallystick payees import FILE --as {PAYEES_TOKEN}",
+            "tallystick fraud screening import": f"Download the list, and run: {self._setup}",
+            "tallystick fraud screening embargo": f"Set `embargoes`. {edit}",
+            "tallystick fraud screening set": f"Set `dual_clearing`. {edit}",
+        }
+        for finding in asyncio.run(check_bank(self._folder.fraud_config, "")):
+            matches = (new for old, new in remedies.items() if finding.remedy.startswith(old))
+            remedy = next(matches, finding.remedy)
+            if finding.severity is not Verdict.OK and not remedy:
+                remedy = f"See the fraud service's log. If a list is missing: {self._setup}"
+            is_service = finding.subject == "service"
+            if (
+                is_service
+                and self._settings.instance
+                and load_fraud(self._folder.fraud_config).connect
+            ):
+                continue  # `check_services` has asked each instance
+            subject = "fraud" if is_service else finding.subject
+            capabilities = (SEND, SCREEN) if is_service else (SCREEN,)
+            yield capabilities, replace(finding, subject=subject, remedy=remedy)
+
+    def check_four_eyes(self) -> Iterator[Result]:
+        """Say what each person can do alone, if `check_ledger` could read the ledger."""
+        if (state := self._ledger_state) is None:
+            return
+        config, bank = load_fraud(self._folder.fraud_config), state.account.participant
+
+        async def read_log(books: Books) -> tuple[Policy, list[str]]:
+            read = books.database.read
+            return await read(read_policy, bank), await read(describe_proposals, bank)
+
+        policy, proposals = query_books(config, read_log)
+        yield from check_staff(state, policy, self._settings, self._setup)
+        pin = config.screening_log.get(str(bank), "")
+        if error := policy.find_trust_error(pin):
+            message = f"The screening log is not trusted, because {error}."
+            yield (SEND, SCREEN), error_finding("four eyes", message, self._setup)
+        elif pin != next(reversed(policy.pins), ""):
+            message = "fraud.toml does not pin the latest change of screening."
+            yield (SCREEN,), warning_finding("four eyes", message, self._setup)
+        for message in proposals:
+            yield (SCREEN,), warning_finding("four eyes", message, "tallystick hits changes")
+
+    def check_backup(self) -> Iterator[Result]:
+        for finding in check_last_backup(self._folder.path):
+            yield (RESTORE,), finding
+
+    def check_files(self) -> Iterator[Result]:
+        """Check for root keys, disabled controls, an unfinished set-up and expiring credentials."""
+        if root_keys := list_root_key_files(self._folder.path):
+            message = f"These local files may hold them: {', '.join(map(str, root_keys))}."
+            remedy = "Move them offline: no service or daily task needs them."
+            yield (), warning_finding("root keys", message, remedy)
+        else:
+            yield (), ok_finding("root keys", "None is in the places that this folder names.")
+        if not self._gateway.request_approval:
+            message = "A payment above the gateway's limits is rejected instead of waiting."
+            remedy = "Set request_approval = true in iso/iso.toml."
+            yield (APPROVE,), error_finding("approvals", message, remedy)
+        if not self._gateway.hold_back_hits:
+            message = "An incoming payment with a sanctions hit is delivered to your payment hub."
+            remedy = "Set hold_back_hits = true in iso/iso.toml."
+            yield (SCREEN,), error_finding("incoming", message, remedy)
+        if self._folder.approval_file.exists():
+            message = f"{self._folder.approval_file} has not been applied."
+            yield (), warning_finding("set-up", message, f"Have it signed, and run: {self._setup}")
+        yield from (((), finding) for finding in check_lost_revocations(self._folder.path))
+        yield from self._check_expiries()
+
+    def _check_expiries(self) -> Iterator[Result]:
+        old_expiries_s, now_s = read_state(self._folder.state_file).old_expiries_s, time.time()
+        for message in describe_expiring_copies(old_expiries_s, now_s, now_s + EXPIRY_WARNING_S):
+            yield (), warning_finding("expiry", message, COPY_REMEDY)
+        staff = set(map(to_login, (*self._settings.account_signers, *self._settings.reviewers)))
+        affected: dict[str, tuple[str, ...]] = dict.fromkeys(staff, (APPROVE,))
+        affected[HUB_TOKEN] = (SEND,)
+        renewed = {PartyFolder.load(self._folder.path).name, *LAUNCH_TOKENS, *DELEGATED_ROLES}
+        renewed |= {*staff, GATEWAY_TOKEN, FRAUD_TOKEN, HUB_TOKEN, PAYEES_TOKEN}
+        renewed.update(map(to_login, self._settings.readers))
+        credentials = [
+            (CredentialKind.CERTIFICATE, BOOKS, self._books.tls_certificate),
+            *((CredentialKind.TOKEN, path.stem, path) for path in self._list_tokens()),
+        ]
+        for kind, name, path in credentials:
+            for expiry in read_expiry(kind, name, path):
+                if (remaining_s := expiry.expires_s - time.time()) < EXPIRY_WARNING_S:
+                    build_finding = warning_finding if remaining_s > 0 else error_finding
+                    message = f"T{expiry.describe(time.time())[1:]}."
+                    remedy = f"Replace {path} with a token from `tallystick network token`."
+                    if kind is CredentialKind.CERTIFICATE:
+                        folder = quote(str(self._folder.path))
+                        remedy = f"tallystick network renew-certificate --folder {folder}"
+                    elif name in renewed:
+                        remedy = self._setup
+                    finding = build_finding("expiry", message, remedy)
+                    yield affected.get(name, ()), finding
+
+    def _list_tokens(self) -> list[Path]:
+        return sorted((self._folder.path / "tokens").glob("*.jwt"))
+
+    def check_time_zone(self) -> Iterator[Result]:
+        zone = self._books.time_zone
+        charter_zone = read_charter_time_zone(PartyFolder.load(self._folder.path))
+        remedy = f"Set the network's `time_zone` in bank.toml, and run: {self._setup}"
+        for source, expected in (
+            ("bank.toml", self._settings.time_zone),
+            ("the charter", charter_zone),
+        ):
+            if expected not in ("", zone):
+                message = f"books/books.toml has {zone}, but {source} has {expected}."
+                yield (), warning_finding("time zone", message, remedy)
+        if zone == "UTC" and not (self._settings.time_zone or charter_zone):
+            message = (
+                "None is set, so days begin at midnight UTC. East of UTC, a payment just after "
+                "local midnight is refused as future-dated."
+            )
+            yield (), warning_finding("time zone", message, remedy)
+
+    def check_instant(self) -> Iterator[Result]:
+        async def read_findings(books: Books) -> list[Finding]:
+            return await books.run_query(check_instant_payments, self._settings)
+
+        if self._gateway.instant:
+            findings = query_books(load_fraud(self._folder.fraud_config), read_findings)
+            yield from (((), finding) for finding in findings)
+
+    def check_machine(self) -> Iterator[Result]:
+        """Report `doctor`'s problems as warnings, because the bank still works with them."""
+        for finding in (diagnose_clock(), *diagnose_disk(self._folder.path)):
+            if finding.severity is not Verdict.OK:
+                remedy = finding.remedy or "See docs/operations/capacity.md."
+                yield (), replace(finding, severity=Verdict.WARNING, remedy=remedy)
+
+
+async def _probe_gateway(descriptor: GatewayDescriptor) -> str:
+    """Return why the gateway is not ready at its descriptor's address and TLS key, or ""."""
+    context = create_pinned_tls_context(descriptor.tls_key_hash, Credentials())
+    try:
+        async with (
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(PROBE_TIMEOUT_S)) as session,
+            session.get(f"{descriptor.url}/readyz", ssl=context, allow_redirects=False) as response,
+        ):
+            return "" if response.status == 200 else f"{descriptor.url} is not ready."
+    except (aiohttp.ClientError, OSError) as error:
+        return f"No response from {descriptor.url}: {describe_connection_error(error)}."
+
+
+def _describe_error(error: Exception) -> str:
+    if isinstance(error, WalletError):
+        return error.message
+    return error.detail if isinstance(error, Refused) else format_error(error)

@@ -1,0 +1,480 @@
+"""Plans the transactions that bring a bank's accounts, roles and rules in line with `bank.toml`.
+
+An account's id follows from its serial number, so a plan can name accounts that it has yet to
+open, and the root keys sign everything in one round. The sender checks each new id before it sends
+a transaction that names it.
+"""
+
+import secrets
+import tomllib
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import islice
+from typing import Any, Final, NamedTuple
+
+from msgspec import structs
+
+from tallystick.cli.fraud.support import read_opened_accounts
+from tallystick.deploy.bank.settings import to_login
+from tallystick.deploy.bank.setup_approval import Step, clear_volatile_fields
+from tallystick.deploy.bank.setup_context import SetupContext
+from tallystick.deploy.bank.threshold_notice import describe_notice
+from tallystick.deploy.compliance.ledger_setup import BLOCKED_TIER, LedgerSetup
+from tallystick.network.proofs.governance_records import (
+    ACCOUNT_OPENER,
+    APPOINTMENT,
+    ATTESTER,
+    CREDENTIAL_SIGNER,
+    ISSUER,
+    LIMIT_AUTHOR,
+    OUTGOING_AUTHOR,
+    ROLE,
+    SETTLEMENT_ACCOUNT,
+    RoleRecord,
+    required_limits_endorser,
+    setting_digest,
+)
+from tallystick.network.wire import bounds
+from tallystick.network.wire.digest import ZERO
+from tallystick.network.wire.genesis import account_id
+from tallystick.network.wire.ids import AccountId, PaymentId
+from tallystick.network.wire.transactions import (
+    NO_ACCOUNT,
+    Attest,
+    NewRole,
+    SetLimitSigners,
+    SetSigningLimits,
+    Subject,
+    Transaction,
+)
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.fraud.screening.coverage import TIERS
+from tallystick.wallet.core import approvals, control_builder, hold_builder, tx_builder
+from tallystick.wallet.core.bank_changes import ASSET_RECORD
+from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.signing_limits import SIGNERS_LEVEL, parse_signing_limits
+from tallystick.wallet.errors import Denied, NotFound
+
+BLOCKED: Final = "blocked"
+"""The purpose of the account that receives seized money."""
+SETTLEMENT_THRESHOLD: Final = 2
+SETTLEMENT_TIER: Final = 3
+"""The tier of root accounts."""
+
+
+class Account(NamedTuple):
+    """An account of the bank, as it will be once the steps that are planned so far have settled."""
+
+    id: AccountId
+    serial: int
+    keys: tuple[bytes, ...]
+    threshold: int
+    is_new: bool = False
+
+
+class LedgerPlan(NamedTuple):
+    """The missing transactions in the order of sending, and every account by its purpose."""
+
+    steps: list[Step]
+    accounts: dict[str, Account]
+    root: Account
+
+
+def reviewer_purpose(name: str) -> str:
+    return f"reviewer {to_login(name)}"
+
+
+async def list_roles(context: SetupContext) -> list[str]:
+    """Return the bank's roles that have an online key. Only an issuing bank has an issuer."""
+    wallet = context.wallet
+    roles = [ACCOUNT_OPENER, SETTLEMENT_ACCOUNT, ATTESTER, CREDENTIAL_SIGNER]
+    for code in wallet.terms.exponents:
+        asset = await wallet._fetch_record_value(f"asset/{code}", ASSET_RECORD)
+        if asset is not None and asset.issuer == context.bank:
+            return [*roles, ISSUER]
+    return roles
+
+
+async def plan_ledger(
+    context: SetupContext, keys: Mapping[str, bytes], temporary_key: bytes, earlier: Iterable[Step]
+) -> LedgerPlan:
+    """Compare the ledger with the settings. `keys` has the public key of each role.
+
+    `earlier` are the steps of an unfinished run, which may have opened accounts.
+    """
+    balance = await context.wallet.balance()
+    root = Account(balance.account, 0, balance.keys, balance.threshold)
+    return await _Planner(context, root, earlier).plan(keys, temporary_key)
+
+
+class _Planner:
+    def __init__(self, context: SetupContext, root: Account, earlier: Iterable[Step]) -> None:
+        self._context, self._wallet, self._terms = context, context.wallet, context.wallet.terms
+        self._root = self._opener = root
+        self._steps: list[Step] = []
+        self._accounts: dict[str, Account] = {}
+        self._recorded = read_opened_accounts(context.folder.fraud_config)
+        self._earlier = list(earlier)
+        self._unconfirmed = {step.purpose: step.opens for step in self._earlier if step.purpose}
+        self._new_assets: set[str] = set()
+        self._next_serial = 0
+
+    async def plan(self, keys: Mapping[str, bytes], temporary_key: bytes) -> LedgerPlan:
+        records = {role: await self._fetch_role(role) for role in keys}
+        holders = {
+            role: record.holder if record else NO_ACCOUNT for role, record in records.items()
+        }
+        for role, key in keys.items():
+            if role == SETTLEMENT_ACCOUNT:
+                await self._plan_settlement_account(key, temporary_key, holders[role])
+                continue
+            account = await self._find_or_open(role, role, [key], [holders[role]])
+            if role == ACCOUNT_OPENER and account.id == holders[role]:
+                self._opener = account
+        await self._plan_blocked_account()
+        await self._plan_reviewers()
+        self._plan_roles(records)
+        await self._plan_rules()
+        await self._plan_limit_author()
+        return LedgerPlan(self._steps, self._accounts, self._root)
+
+    async def _plan_settlement_account(self, key: bytes, temporary: bytes, holder: bytes) -> None:
+        """Keep the role's holder whatever its keys are, because it has the bank's money."""
+        approvers = self._context.settings.account_signers
+        keys = tuple(sorted([key, *map(bytes.fromhex, approvers.values())]))
+        account = await self._fetch_account(holder)
+        for candidate in await self._fetch_candidates(SETTLEMENT_ACCOUNT, []):
+            if account is None and key in candidate.keys:
+                account = candidate
+        if account is None:
+            all_keys = [*keys, temporary]
+            account = await self._open(
+                SETTLEMENT_ACCOUNT, "settlement", all_keys, SETTLEMENT_THRESHOLD, SETTLEMENT_TIER
+            )
+        self._accounts[SETTLEMENT_ACCOUNT] = account
+        named = () if account.is_new else await self._wallet.limit_signers(account.id)
+        if account.threshold > 1:  # otherwise the account cannot have limits yet
+            named = await self._plan_payers(account, key, named)
+            await self._plan_signing_limits(account)
+        if (account.keys, account.threshold) != (keys, SETTLEMENT_THRESHOLD):
+            transaction = tx_builder.build_replace_keys(
+                self._terms,
+                holder=account.id,
+                keys=keys,
+                threshold=SETTLEMENT_THRESHOLD,
+                **self._build_envelope(account),
+            )
+            description = f"Make the approvers of the gateway's payments: {', '.join(approvers)}."
+            if not account.is_new:
+                added = [
+                    name
+                    for name, text in approvers.items()
+                    if bytes.fromhex(text) not in account.keys
+                ]
+                removed = [
+                    f"the key {old.hex()}" for old in account.keys if old not in (*keys, temporary)
+                ]
+                description += _describe_effect("adds", added) + _describe_effect(
+                    "removes", removed
+                )
+                if account.threshold > SETTLEMENT_THRESHOLD:
+                    description += f" This lowers the required signatures from {account.threshold}."
+            self._add(description, transaction, account)
+        rekeyed_account = account._replace(keys=keys, threshold=SETTLEMENT_THRESHOLD)
+        await self._plan_payers(rekeyed_account, key, named)
+        if account.threshold == 1:
+            await self._plan_signing_limits(rekeyed_account)
+
+    async def _plan_payers(
+        self, account: Account, gateway_key: bytes, named: tuple[bytes, ...]
+    ) -> tuple[bytes, ...]:
+        """Name the payers' keys that the account has at this step, and return the named keys."""
+        settings, wallet = self._context.settings, self._wallet
+        payers = {bytes.fromhex(settings.account_signers[name]): name for name in settings.payers}
+        names = {
+            key: name
+            for key, name in {gateway_key: "the gateway", **payers}.items()
+            if key in account.keys
+        }
+        keys = tuple(sorted(names))
+        is_due = (settings.four_eyes or named) and gateway_key in keys and keys != named
+        if not is_due or (await wallet.level()).level < SIGNERS_LEVEL:
+            return named
+        envelope = tx_builder.build_envelope(
+            self._terms, account.id, _generate_id(), wallet.now_ms(), None
+        )
+        description = f"Let only these pay alone: {', '.join(names.values())}."
+        self._add(description, SetLimitSigners(*envelope, keys), account)
+        return keys
+
+    async def _plan_signing_limits(self, account: Account) -> None:
+        terms = self._terms
+        assets = self._context.settings.asset
+        limits = parse_signing_limits(
+            {asset.code: (asset.per_payment, asset.per_day) for asset in assets}, terms
+        )
+        current = () if account.is_new else await self._wallet.signing_limits(account.id)
+        amounts = {limit.asset: (limit.per_payment, limit.per_day) for limit in current}
+        self._new_assets = {asset.code for asset in assets} - amounts.keys()
+        if limits == parse_signing_limits(amounts, self._wallet.terms):
+            return
+        texts = (
+            f"{format_grouped_amount(limit.per_payment_minor, limit.asset, terms)} per payment and "
+            f"{format_grouped_amount(limit.per_day_minor, limit.asset, terms)} a day"
+            for limit in limits
+        )
+        envelope = tx_builder.build_envelope(
+            terms, account.id, _generate_id(), self._wallet.now_ms(), None
+        )
+        description = f"Let the gateway pay alone up to {'; '.join(texts)}."
+        old_limits = [
+            f"{old.per_payment:,} {old.asset} per payment and {old.per_day:,} a day"
+            for old in current
+        ]
+        description += _describe_effect("replaces", old_limits)
+        self._add(description, SetSigningLimits(*envelope, limits), account)
+
+    async def _plan_blocked_account(self) -> None:
+        root = self._root
+        account = await self._fetch_account(bytes.fromhex(self._recorded.get(BLOCKED, "")))
+        if account is None:
+            account = await self._find_or_open(
+                BLOCKED, "blocked", root.keys, [], root.threshold, BLOCKED_TIER
+            )
+        self._accounts[BLOCKED] = account
+        if account.is_new or not (await self._wallet.controls(account.id)).restrictions:
+            transaction = control_builder.build_restrict_transaction(
+                self._terms,
+                holder=account.id,
+                add=RestrictionFlag.NO_DEBITS,
+                **self._build_envelope(root),
+            )
+            description = "Stop the debits of the blocked account, which receives seized money."
+            self._add(description, transaction, root)
+
+    async def _plan_reviewers(self) -> None:
+        settings = self._context.settings
+        name = f"appointed/{self._context.bank}"
+        current = await self._wallet._fetch_record_value(name, APPOINTMENT)
+        appointed = current.deciders if current else ()
+        reviewers = [
+            await self._find_or_open(
+                reviewer_purpose(person), f"{person}'s reviewer", [bytes.fromhex(key)], appointed
+            )
+            for person, key in settings.reviewers.items()
+        ]
+        transaction = hold_builder.build_reviewer_appointment(
+            self._terms,
+            deciders=[reviewer.id for reviewer in reviewers],
+            two_above={asset.code: asset.two_reviewers_above for asset in settings.asset},
+            present=current,
+            **self._build_envelope(self._root),
+        )
+        if current and (appointed, current.two_above) == (
+            transaction.deciders,
+            transaction.two_above,
+        ):
+            return
+        amounts, old_amounts = (
+            ", ".join(
+                format_grouped_amount(row.amount_minor, row.asset, self._terms) for row in rows
+            )
+            for rows in (transaction.two_above, current.two_above if current else ())
+        )
+        description = f"Make the reviewers: {', '.join(settings.reviewers)}."
+        if current:
+            people = zip(settings.reviewers, reviewers, strict=True)
+            added = [person for person, account in people if account.id not in appointed]
+            purposes = {id_: purpose for purpose, id_ in self._recorded.items()}
+            removed = [
+                f"{purposes.get(id_.hex(), 'a reviewer')} (account {id_.hex()})"
+                for id_ in appointed
+                if id_ not in transaction.deciders
+            ]
+            description += _describe_effect("adds", added) + _describe_effect("removes", removed)
+        description += f" Two must release above {amounts}."
+        if old_amounts not in ("", amounts):
+            description += _describe_effect("replaces", [old_amounts])
+        if current and current.account == self._root.id and self._root.threshold == 1:
+            description += await describe_notice(self._wallet, current, transaction)
+        self._add(description, transaction, self._root)
+
+    def _plan_roles(self, records: Mapping[str, RoleRecord | None]) -> None:
+        roles, labels = [], []
+        for role, record in sorted(records.items()):
+            holder = record.holder if record else NO_ACCOUNT
+            if holder != self._accounts[role].id:
+                roles.append(NewRole(role, self._accounts[role].id, 0, setting_digest(record)))
+                labels.append(role if holder == NO_ACCOUNT else f"{role} (from {holder.hex()})")
+        if roles:
+            self._assign_roles(f"Assign the roles: {', '.join(labels)}.", roles)
+
+    def _assign_roles(self, description: str, roles: Sequence[NewRole]) -> None:
+        parts = tx_builder.ChangeParts(roles=tuple(roles))
+        transaction = control_builder.build_change_policy(
+            self._terms, parts, for_bank=True, **self._build_envelope(self._root)
+        )
+        self._add(description, transaction, self._root)
+
+    async def _plan_rules(self) -> None:
+        context = self._context
+        if_missing = context.settings.screening.if_missing
+        ledger = LedgerSetup(self._wallet, context.bank, context.folder.fraud_config, context.warn)
+        tables = await ledger.plan_rules(if_missing)
+        author = await self._fetch_role(LIMIT_AUTHOR) if tables else None
+        outgoing = await self._fetch_role(OUTGOING_AUTHOR) if author else None
+        endorser_id = required_limits_endorser(author, outgoing, self._wallet.checker.time_ms)
+        endorser = self._find_reviewer(endorser_id) if context.settings.four_eyes else None
+        if endorser_id is not None and endorser is None:
+            if context.settings.four_eyes and (codes := sorted(self._new_assets & tables.keys())):
+                problem = "cannot be added until your limit author endorses its screening rules"
+                context.file.report("asset", f"{', '.join(codes)} {problem}")
+            context.warn(
+                f"Payments in {', '.join(tables)} lack their screening rules, which your limit "
+                "author must endorse. Apply these with `tallystick change FILE --approvals FILE`:\n"
+                + "".join(tables.values()).rstrip()
+            )
+            return
+        fate = {"hold": "is held", "reject": "is rejected", "report": "settles"}[if_missing]
+        assets = iter(tables)
+        while batch := list(islice(assets, bounds.LIMIT_SETS_CHANGED_MAX // len(TIERS))):
+            change = tomllib.loads("".join(tables[asset] for asset in batch))
+            description = (
+                f"Screen and monitor all of the bank's payments in {', '.join(batch)}. A payment "
+                f"{fate} if the fraud service is down or a party has no name."
+            )
+            if context.folder.gateway_config.exists():
+                description += " This replaces any screening rule that says otherwise."
+            self._add(description, (await self._wallet.plan_change(change)).transaction, self._root)
+            if endorser is not None:
+                await self._plan_endorsement(endorser)
+
+    async def _plan_endorsement(self, name: str) -> None:
+        """Put the limit author's endorsement before the last step, whose digest must not change."""
+        step, now_ms = self._steps.pop(), self._wallet.now_ms()
+        for earlier in (item.approval for item in self._earlier):
+            is_same = clear_volatile_fields(earlier) == clear_volatile_fields(step.approval)
+            if is_same and earlier.transaction.valid_until_ms > now_ms:
+                step = step._replace(approval=earlier)
+        author = self._accounts[reviewer_purpose(name)]
+        if not await self._wallet._has_endorsed(author.id, step.approval.transaction):
+            endorsed_id = PaymentId(step.approval.digest)
+            envelope = tx_builder.build_envelope(self._terms, author.id, endorsed_id, now_ms, None)
+            endorsement = Attest(*envelope, int(Subject.ENDORSEMENT), 1, ZERO)
+            self._add(f"Have {name}, the limit author, endorse the next step.", endorsement, author)
+        self._steps.append(step)
+
+    async def _plan_limit_author(self) -> None:
+        """Give the role to the first reviewer, unless a reviewer has it."""
+        settings, record = self._context.settings, await self._fetch_role(LIMIT_AUTHOR)
+        holder = record.holder if record else NO_ACCOUNT
+        if settings.four_eyes and self._find_reviewer(holder) is None:
+            name = next(iter(settings.reviewers))
+            role = NewRole(
+                LIMIT_AUTHOR, self._accounts[reviewer_purpose(name)].id, 0, setting_digest(record)
+            )
+            description = f"Make {name} the limit author, who endorses each change of rules."
+            if holder != NO_ACCOUNT:
+                description += f" For 7 more days, {holder.hex()} must endorse them instead."
+            self._assign_roles(description, [role])
+
+    def _find_reviewer(self, id_: bytes | None) -> str | None:
+        names = self._context.settings.reviewers
+        return next(
+            (name for name in names if self._accounts[reviewer_purpose(name)].id == id_), None
+        )
+
+    async def _find_or_open(
+        self,
+        purpose: str,
+        label: str,
+        keys: Collection[bytes],
+        holders: Sequence[bytes],
+        threshold: int = 1,
+        tier: int = 0,
+    ) -> Account:
+        """Return the account for a purpose. A changed key gets a new account."""
+        recorded = bytes.fromhex(self._recorded.get(purpose, ""))
+        account = await self._fetch_account(recorded) if recorded in holders else None
+        candidates = [account] if account and set(account.keys) == set(keys) else None
+        for candidate in candidates or await self._fetch_candidates(purpose, holders):
+            if set(candidate.keys) == set(keys):
+                self._accounts[purpose] = candidate
+                return candidate
+        self._accounts[purpose] = await self._open(purpose, label, keys, threshold, tier)
+        return self._accounts[purpose]
+
+    async def _fetch_candidates(self, purpose: str, holders: Sequence[bytes]) -> list[Account]:
+        recorded = bytes.fromhex(self._recorded.get(purpose, ""))
+        ids = dict.fromkeys([*holders, recorded, self._unconfirmed.get(purpose, b"")])
+        return [account for id_ in ids if (account := await self._fetch_account(id_))]
+
+    async def _open(
+        self, purpose: str, label: str, keys: Collection[bytes], threshold: int, tier: int
+    ) -> Account:
+        serial = self._next_serial or await self._find_next_serial()
+        self._next_serial = serial + 1
+        new_id = account_id(self._terms.chain, self._context.bank, serial)
+        transaction = tx_builder.build_open_account(
+            self._terms,
+            keys=list(keys),
+            threshold=threshold,
+            tier=tier,
+            seed=secrets.token_bytes(16),
+            **self._build_envelope(self._opener),
+        )
+        article = "" if purpose.startswith("reviewer") else "the "
+        self._add(f"Open {article}{label} account.", transaction, self._opener, purpose, new_id)
+        return Account(new_id, serial, transaction.keys, threshold, is_new=True)
+
+    async def _find_next_serial(self) -> int:
+        """Find the first unused serial number by doubling and then bisecting."""
+        used, unused = 0, 0
+        while unused != used + 1:
+            serial = (used + unused) // 2 if unused else 2 * used + 1
+            if await self._fetch_account(account_id(self._terms.chain, self._context.bank, serial)):
+                used = serial
+            else:
+                unused = serial
+        return unused
+
+    async def _fetch_account(self, id_: bytes) -> Account | None:
+        """Return an account if it exists and belongs to the bank."""
+        if id_ in (b"", NO_ACCOUNT):
+            return None
+        try:
+            balance = await self._wallet.balance(AccountId(id_))
+        except (NotFound, Denied):
+            return None
+        account = Account(balance.account, balance.serial, balance.keys, balance.threshold)
+        return account if balance.participant == self._context.bank else None
+
+    async def _fetch_role(self, role: str) -> RoleRecord | None:
+        name = f"bank-role/{self._context.bank}/{role}"
+        return await self._wallet._fetch_record_value(name, ROLE)
+
+    def _build_envelope(self, sender: Account) -> dict[str, Any]:
+        return {"account": sender.id, "id": _generate_id(), "now_ms": self._wallet.now_ms()}
+
+    def _add(
+        self,
+        description: str,
+        transaction: Transaction,
+        sender: Account,
+        purpose: str = "",
+        opens: bytes = b"",
+    ) -> None:
+        wallet = self._wallet
+        until_ms = wallet._approval_deadline_ms(transaction, wallet.now_ms())
+        transaction = structs.replace(transaction, valid_until_ms=until_ms)
+        approval = approvals.create_approval(
+            transaction, wallet.digester, sender.keys, sender.threshold
+        )
+        self._steps.append(Step(approval, purpose, opens, description))
+
+
+def _describe_effect(verb: str, items: Sequence[str]) -> str:
+    return f" This {verb} {'; '.join(items)}." if items else ""
+
+
+def _generate_id() -> PaymentId:
+    return PaymentId(secrets.token_bytes(32))

@@ -1,0 +1,116 @@
+"""Handles what a bank's folder lacks after a restore: later removals of people, later revocations
+of tokens, and an observer's ledger.
+"""
+
+import asyncio
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from shlex import quote
+from typing import Final
+
+from tallystick.cli.ledger.progress_output import ProgressDisplay
+from tallystick.cli.node.join import compute_retention_start_ms, download_ledger
+from tallystick.cli.wallet_support.wallet_factory import locate_profile
+from tallystick.deploy.bank.restore_record import RESTORE_RECORD
+from tallystick.deploy.bank.services import NODE, SETTINGS_FILES, list_services
+from tallystick.deploy.bank.settings import to_login
+from tallystick.deploy.bank.setup_context import Change, SetupContext
+from tallystick.deploy.doctor.findings import Finding, warning_finding
+from tallystick.deploy.founding.node_process import is_node_running, needs_snapshot
+from tallystick.network.proofs.governance_records import APPOINTMENT, ROLE, SETTLEMENT_ACCOUNT
+from tallystick.network.wire.transactions import NO_ACCOUNT
+from tallystick.node.config import load_config as load_node
+from tallystick.server.auth.tokens import Scope
+from tallystick.services.books.backup.manifest import hash_file
+
+_ISSUER_KEYS: Final = "tokens/jwks.json"
+_VALIDATOR_TIMEOUT_S: Final = 60.0
+_REMOVED: Final = (
+    "this person has been removed on the ledger, so this file may be from an older backup. Set-up "
+    "revokes their token and signs nothing until you delete this line, or pass --reappoint"
+)
+
+
+async def plan_removed_people(context: SetupContext, *, reappoint: bool) -> list[Change]:
+    """Put into the state the people in bank.toml whom the ledger had, but no longer has.
+
+    A person's profile is written only once the ledger has their key.
+    """
+    state, removed, profiles = context.state, {}, []
+    for table, keys in (await _fetch_staff_keys(context)).items():
+        for name, key in getattr(context.settings, table).items():
+            login = to_login(name)
+            profile = locate_profile(context.folder.path, login)
+            *_, scopes, recorded_key = state.token_ids.get(login, ["", ""])
+            has_same_role = (Scope.COMPLIANCE in scopes.split()) == (table == "reviewers")
+            was_appointed = profile.exists() and recorded_key == key and has_same_role
+            # A recovery of the root keys leaves no keys, and set-up then appoints everyone again.
+            if keys and key not in keys and (was_appointed or state.removed.get(login) == key):
+                profiles.append(profile)
+                if not reappoint:
+                    removed[login] = key
+                    context.file.report(f"{table}.{name}", _REMOVED, is_fatal=False)
+
+    def record() -> None:
+        context.save_state()
+        for profile in profiles:
+            profile.unlink(missing_ok=True)
+
+    is_changed, state.removed = removed != state.removed, removed
+    return [Change("", record)] if is_changed or profiles else []
+
+
+async def _fetch_staff_keys(context: SetupContext) -> dict[str, set[str]]:
+    wallet, bank = context.wallet, context.bank
+    role = await wallet._fetch_record_value(f"bank-role/{bank}/{SETTLEMENT_ACCOUNT}", ROLE)
+    appointment = await wallet._fetch_record_value(f"appointed/{bank}", APPOINTMENT)
+    accounts = {
+        "approvers": (role.holder,) if role and role.holder != NO_ACCOUNT else (),
+        "reviewers": appointment.deciders if appointment else (),
+    }
+    accounts["treasurers"] = accounts["approvers"]
+    return {
+        table: {key.hex() for id_ in ids for key in (await wallet.balance(id_.hex())).keys}
+        for table, ids in accounts.items()
+    }
+
+
+def check_lost_revocations(folder: Path) -> Iterator[Finding]:
+    """Warn while a restored folder trusts the tokens that its backup trusted."""
+    if not (record := folder / RESTORE_RECORD).exists():
+        return
+    backup = json.loads(record.read_bytes())
+    if backup["files"].get(_ISSUER_KEYS) == hash_file(folder / _ISSUER_KEYS):
+        message = (
+            f"This folder is from the backup of {backup['created_at'][:10]}. Tokens that were "
+            "revoked since are valid again, and later changes of bank.toml are lost."
+        )
+        remedy = (
+            "Bring bank.toml up to date and apply it. Then run `tallystick network rotate-issuer "
+            f"--folder {quote(str(folder))} --grace-hours 0`, or delete {record} if no token was "
+            "revoked."
+        )
+        yield warning_finding("restore", message, remedy)
+
+
+def prepare_observer(folder: Path, report: Callable[[str], None], *, with_node: bool) -> None:
+    """Download a snapshot for an observer that has no ledger, if the validators have pruned."""
+    config = folder / SETTINGS_FILES[NODE]
+    node = load_node(config, files=False) if config.exists() else None
+    if node is None or node.role != "observer":
+        return
+    if not with_node:
+        if list_services(folder)[NODE].fetch_problems() is None:
+            report(
+                "warning: your observer does not respond, and the books service gets its blocks "
+                "from it. Start the observer, or omit --no-node"
+            )
+        return
+    if (node.data / "ledger").exists() or is_node_running(config):
+        return
+    report("node: the observer has no ledger, and downloads it from the validators")
+    if asyncio.run(needs_snapshot(config, _VALIDATOR_TIMEOUT_S, lambda _: None)):
+        display = ProgressDisplay(False)
+        asyncio.run(download_ledger(node, display, False, compute_retention_start_ms(node)))
+        display.finish()

@@ -1,0 +1,135 @@
+"""The online keys of a bank's services and delegated roles, in key files or in an HSM."""
+
+import json
+import secrets
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from tallystick.cli.wallet_support.wallet_factory import read_secret
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.common.key_source import ExternalKey, parse_key_source
+from tallystick.deploy.bank.root_key_files import is_in_root_token
+from tallystick.deploy.bank.setup_context import Change, SetupContext, write_file
+from tallystick.deploy.founding.party_folder import KeySigner
+from tallystick.network.pkcs11_session import TokenUri
+from tallystick.network.pkcs11_signing import SECP256K1, generate_token_key, has_token_key
+from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
+from tallystick.services.iso.interbank.gateway_keys import add_key_pair
+from tallystick.wallet.keys.external import open_signer
+from tallystick.wallet.keys.signers import LocalSigner
+
+TEMPORARY: Final = "temporary"
+"""The key that signs a new settlement account's limits with the gateway's, and is then removed.
+
+Only the account itself can set its limits, and the approvers are not present at set-up.
+"""
+
+
+class RoleKeys:
+    """The key of each role. A missing key has a stand-in, so that a plan can be shown first."""
+
+    def __init__(self, context: SetupContext, roles: Sequence[str]) -> None:
+        self._context = context
+        self._token: TokenUri | None = None
+        self.signers: dict[str, KeySigner] = {role: LocalSigner.generate() for role in roles}
+        self._missing = list(roles)
+        # One block for all roles, because each attempt with a wrong PIN counts against the token.
+        with context.file.checking("hsm"):
+            if context.settings.hsm:
+                self._token = _parse_token(context.settings.hsm, context.folder.path)
+                self._open_existing_keys()
+        if not context.settings.hsm:
+            self._open_existing_keys()
+
+    def _open_existing_keys(self) -> None:
+        for role in self.signers:
+            if self._token is None:
+                signer = self.open_key_file(role)
+            else:
+                uri = self._locate_in_token(self._token, role)
+                signer = open_signer(uri.to_portable_uri()) if has_token_key(uri) else None
+            if signer is not None:
+                self.signers[role] = signer
+                self._missing.remove(role)
+
+    def plan(self, descriptor_keys: Path) -> list[Change]:
+        """Return the changes that create the missing keys, including the gateway descriptor's."""
+
+        def create_descriptor_keys() -> None:
+            descriptor_keys.parent.mkdir(exist_ok=True)
+            add_key_pair(descriptor_keys, unix_ms())
+
+        changes = []
+        if self._missing:
+            place = "in the HSM" if self._token else "as files"
+            names = ", ".join(map(_name_key, self._missing))
+            changes.append(Change(f"Create keys {place}: {names}.", self._create_missing_keys))
+        if not descriptor_keys.exists():
+            description = "Create the gateway's keys for messages from other banks."
+            changes.append(Change(description, create_descriptor_keys))
+        return changes
+
+    def _create_missing_keys(self) -> None:
+        for role in self._missing:
+            if self._token is None:
+                self.signers[role] = self.create_key_file(role)
+            else:
+                uri = self._locate_in_token(self._token, role)
+                generate_token_key(uri, SECP256K1)
+                self.signers[role] = open_signer(uri.to_portable_uri())
+        self._missing = []
+
+    def locate(self, role: str, prefix: str = "") -> tuple[str, str | None]:
+        """Return a role's `keystore` and password file as settings. Paths start with `prefix`."""
+        if self._token is not None:
+            return self._locate_in_token(self._token, role).to_portable_uri(), None
+        keystore = prefix + self._context.folder.keystore(role).stem
+        return f"{keystore}.json", f"{keystore}.password"
+
+    def open_key_file(self, role: str) -> KeySigner | None:
+        """Return the key in a role's keystore, if that file exists."""
+        keystore = self._context.folder.keystore(role)
+        if not keystore.exists():
+            return None
+        return LocalSigner.from_keystore(keystore, read_secret(keystore.with_suffix(".password")))
+
+    def create_key_file(self, role: str) -> KeySigner:
+        keystore = self._context.folder.keystore(role)
+        signer = LocalSigner.generate()
+        password = secrets.token_urlsafe(32)  # 256 bits need no slow key derivation
+        write_file(keystore.with_suffix(".password"), password.encode(), private=True)
+        write_file(keystore, json.dumps(signer.to_keystore(password, True)).encode(), private=True)
+        return signer
+
+    def delete_temporary_key(self) -> None:
+        keystore = self._context.folder.keystore(TEMPORARY)
+        keystore.unlink(missing_ok=True)
+        keystore.with_suffix(".password").unlink(missing_ok=True)
+
+    def _locate_in_token(self, token: TokenUri, role: str) -> TokenUri:
+        return replace(token, label=f"{self._context.party.name}-{_name_key(role)}")
+
+
+def _name_key(role: str) -> str:
+    return "gateway" if role == SETTLEMENT_ACCOUNT else role
+
+
+def _parse_token(text: str, folder: Path) -> TokenUri:
+    key = parse_key_source(text, folder)
+    if not isinstance(key, ExternalKey) or not key.is_pkcs11:
+        raise OperationalError(
+            "expected pkcs11:token=LABEL?module-path=MODULE&pin-source=file:PATH"
+        )
+    path, _, query = key.uri.partition("?")
+    if "object=" in path:
+        raise OperationalError("remove object=, because set-up names each key that it generates")
+    key = ExternalKey(f"{path};object=KEY?{query}", folder)
+    if is_in_root_token(key, folder):
+        raise OperationalError(
+            "party.json has a root or governor key in this token, and the services could use that "
+            "key with the token's PIN; create a token with another label for the services"
+        )
+    return TokenUri.parse(key)

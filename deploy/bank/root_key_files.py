@@ -1,0 +1,37 @@
+"""Finds the files that give access to a bank's root keys, without opening any of them."""
+
+from pathlib import Path
+from typing import Final
+
+from tallystick.common.key_source import ExternalKey, KeySource, parse_key_source
+from tallystick.deploy.founding.party_folder import PartyFolder
+from tallystick.deploy.systemd.service_requirements import list_key_files
+from tallystick.network.pkcs11_session import TokenUri
+
+WALLETS: Final = "wallets"
+"""The subfolder in which `network describe` generates the root key and the governor key."""
+
+
+def list_root_key_files(folder: Path) -> list[Path]:
+    """Return the keystores and PIN files of the root and governor keys that exist on this machine.
+
+    Keys outside `wallets` are known only if they were passed to `network describe`.
+    """
+    paths = sorted((folder / WALLETS).glob("*.keystore.json"))
+    paths += [path for key in _list_described_keys(folder) for path in list_key_files(key)]
+    return [path.resolve() for path in paths if path.exists()]
+
+
+def is_in_root_token(key: ExternalKey, folder: Path) -> bool:
+    """Return whether a PKCS#11 key's token has the label of a root or governor key's token."""
+    root_keys = [root for root in _list_described_keys(folder) if isinstance(root, ExternalKey)]
+    labels = {TokenUri.parse(root, lambda: "").token for root in root_keys if root.is_pkcs11}
+    return TokenUri.parse(key, lambda: "").token in labels
+
+
+def _list_described_keys(folder: Path) -> list[KeySource]:
+    if not (folder / "party.json").exists():
+        return []
+    party = PartyFolder.load(folder).settings
+    sources = filter(None, (*party.keystores, party.governor_keystore))
+    return [parse_key_source(source, Path(party.working_directory)) for source in sources]

@@ -1,0 +1,171 @@
+"""Derives `books.toml`, `fraud.toml` and `iso.toml` from `bank.toml`."""
+
+import os
+import re
+import tomllib
+from collections.abc import Mapping
+from dataclasses import asdict
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from tallystick.common.address import HostPort
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN
+from tallystick.deploy.bank.ledger_plan import Account
+from tallystick.deploy.bank.monitoring_setup import plan_monitoring
+from tallystick.deploy.bank.role_keys import RoleKeys
+from tallystick.deploy.bank.setup_context import Change, SetupContext, write_file
+from tallystick.deploy.founding.party_config import read_charter_time_zone, set_books_listed
+from tallystick.deploy.onboarding.node_setup import select_listen_address
+from tallystick.deploy.settings_edits import (
+    Values,
+    apply_edits,
+    merge_values,
+    read_text_and_values,
+)
+from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
+from tallystick.services.books.config import UNLISTED_BOOKS
+from tallystick.services.books.config import load_config as load_books
+
+SQLITE: Final = "sqlite:///"
+_LAUNCH_VALUES: Final = {"database": f"{SQLITE}books.sqlite"}
+"""The settings that `network launch` writes and set-up may change."""
+_VALID_FOR_S: Final = 600
+URL_PASSWORD: Final = re.compile(r"://[^/@]*:.*@|password=")
+_HEADER: Final = """\
+# Written by `tallystick bank setup` from ../bank.toml. You can edit it: set-up keeps your changes.
+# Paths are relative to this file.
+"""
+
+
+def plan_books_settings(context: SetupContext) -> tuple[list[Change], str]:
+    """Return the changes for the books service, and the database that books.toml will name."""
+    settings, path = context.settings, context.folder.books_config
+    database = settings.database or _LAUNCH_VALUES["database"]
+    if settings.database.startswith(SQLITE):
+        file = context.folder.path / database.removeprefix(SQLITE)
+        database = SQLITE + os.path.relpath(file, path.parent)
+    generated = {"database": database, "webhooks": list(settings.webhooks) or None}
+    if len(settings.instance) > 1 and load_books(path).people_keys.startswith(SQLITE):
+        problem = "several instances cannot share `people_keys` in SQLite (see books/books.toml)"
+        context.file.report("instance[1]", problem)
+    written = context.state.settings.get(path.name, _LAUNCH_VALUES)
+    if settings.time_zone or "time_zone" in written:
+        launch_zone = read_charter_time_zone(context.party) or "UTC"
+        generated["time_zone"] = settings.time_zone or launch_zone
+        written = {"time_zone": launch_zone, **written}
+    changes, values = _plan_file(context, path, generated, written)
+    if path.with_name(UNLISTED_BOOKS).exists():
+        list_books = partial(set_books_listed, context.party, is_listed=True)
+        changes.append(Change("List the books service in network.json.", list_books))
+    return changes, values.get("database", database)
+
+
+def plan_service_settings(
+    context: SetupContext, keys: RoleKeys, accounts: Mapping[str, Account]
+) -> list[Change]:
+    """Return the changes of fraud.toml, the monitoring rules and iso.toml."""
+    folder, history = context.folder, context.state.settings
+    monitoring = plan_monitoring(context, history.get(folder.fraud_config.name, {}))
+    fraud = {**_build_fraud_settings(context, keys, accounts[ATTESTER]), **monitoring.generated}
+    gateway = _build_gateway_settings(context, keys, accounts[SETTLEMENT_ACCOUNT])
+    written = history.get(folder.gateway_config.name, {})
+    return [
+        *_plan_file(context, folder.fraud_config, fraud, monitoring.written)[0],
+        *monitoring.changes,
+        *_plan_file(context, folder.gateway_config, gateway, written)[0],
+    ]
+
+
+def _build_fraud_settings(
+    context: SetupContext, keys: RoleKeys, attester: Account
+) -> dict[str, Any]:
+    settings = context.settings
+    keystore, password_file = keys.locate(ATTESTER)
+    return {
+        "books": "../books/books.toml",
+        "network": "../network.json",
+        "token": f"../tokens/{FRAUD_TOKEN}.jwt",
+        "listen": settings.fraud_listen,
+        "account": attester.id.hex(),
+        "keystore": keystore,
+        "password_file": password_file,
+        "require_payer_name": True,
+        "require_payee_name": True,
+        "thresholds": {asset.code: asset.reporting_threshold for asset in settings.asset},
+    }
+
+
+def _build_gateway_settings(
+    context: SetupContext, keys: RoleKeys, settlement: Account
+) -> dict[str, Any]:
+    settings = context.settings
+    keystore, password_file = keys.locate(SETTLEMENT_ACCOUNT)
+    address = HostPort.parse(settings.gateway)
+    host = "127.0.0.1" if address.host == "localhost" else select_listen_address(address.host)
+    return {
+        "books": "../books/books.toml",
+        "token": f"../tokens/{GATEWAY_TOKEN}.jwt",
+        "hub_token": f"../tokens/{HUB_TOKEN}.jwt",
+        "name": context.display_name,
+        "bic": settings.bic,
+        "listen": settings.gateway_listen or str(HostPort(host, address.port)),
+        "account": settlement.id.hex(),
+        "keystore": keystore,
+        "password": password_file,
+        "valid_for_s": min(_VALID_FOR_S, context.wallet.terms.max_validity_ms // 1_000),
+        "deliver_to": settings.deliver_to or ("https" if settings.instance else None),
+        "group_entries_from": settings.group_entries_from and str(settings.group_entries_from),
+        "group_entries_until": settings.group_entries_until and str(settings.group_entries_until),
+        "payment_id": settings.payment_id or None,
+        "instant": settings.instant or None,
+        "structured_addresses": settings.structured_addresses or None,
+        "schedule_orders": settings.schedule_orders or None,
+        "may_wait": True,
+        "hold_back_hits": True,
+        "request_approval": True,
+        "customer_limit": [
+            {name: value for name, value in asdict(limit).items() if value}
+            for limit in settings.customer_limit
+        ]
+        or None,
+    }
+
+
+def _plan_file(
+    context: SetupContext, path: Path, generated: Values, written: Values
+) -> tuple[list[Change], Values]:
+    """Return a file's change and its resulting values, and report each conflict as a problem."""
+    generated = {name: value for name, value in generated.items() if value is not None}
+    label = str(path.relative_to(context.folder.path))
+    text, current = read_text_and_values(path)
+    edits, conflicts = merge_values(current, generated, written if text else {})
+    for name in conflicts:
+        context.file.report(
+            f"{label}, {name}",
+            "you have edited this setting, and bank.toml now asks for another value; remove it "
+            "from that file to use the value from bank.toml",
+        )
+    try:
+        new_text = apply_edits(text or _HEADER, edits)
+    except OperationalError as error:
+        context.file.report(label, str(error))
+        return [], current
+
+    def write() -> None:
+        if edits:
+            has_password = URL_PASSWORD.search(edits.get("database", "")) is not None
+            write_file(path, new_text.encode(), private=has_password)
+        context.state.settings[path.name] = dict(generated)
+        context.save_state()
+
+    if not edits:
+        is_recorded = context.state.settings.get(path.name) == generated
+        return [] if is_recorded else [Change("", write)], current
+    description = f"Change {', '.join(edits)} in {label}." if text else f"Write {label}."
+    if removed := [name for name, value in edits.items() if value is None]:
+        description += f" This removes {', '.join(removed)}."
+    if text and context.folder.gateway_config.exists():
+        context.warn("Restart the services for their new settings, unless `bank run` runs them.")
+    return [Change(description, write)], tomllib.loads(new_text)

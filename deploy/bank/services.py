@@ -1,0 +1,139 @@
+"""Lists the services in a bank's folder, and asks each whether it is ready."""
+
+import json
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from tallystick.common.address import HostPort, to_local_host
+from tallystick.deploy.bank.layout import BankFolder
+from tallystick.deploy.bank.settings import InstanceSettings
+from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
+from tallystick.network.wire.errors import Refused
+from tallystick.node.config import load_config as load_node
+from tallystick.services.books.config import load_config as load_books
+from tallystick.services.fraud.config import load_config as load_fraud
+from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.iso.interbank.gateway_descriptor import decode_descriptor
+
+NODE: Final = "node"
+BOOKS: Final = "books"
+FRAUD: Final = "fraud"
+GATEWAY: Final = "gateway"
+
+SETTINGS_FILES: Final = {
+    NODE: Path("node/node.toml"),
+    BOOKS: BankFolder(Path()).books_config,
+    FRAUD: BankFolder(Path()).fraud_config,
+    GATEWAY: BankFolder(Path()).gateway_config,
+}
+"""Each service's settings file, relative to the bank's folder."""
+RUN_FOLDER: Final = "run"
+"""The subfolder with the logs and the lock of `bank run`, and the record of the last backup."""
+
+PROBE_TIMEOUT_S: Final = 10.0
+_WILDCARDS: Final = ("0.0.0.0", "::")  # noqa: S104  # never bound
+
+
+@dataclass(frozen=True, slots=True)
+class BankService:
+    """One of a bank's server processes."""
+
+    name: str
+    group: str
+    """The `tallystick` command group whose `run` starts it."""
+    config: Path
+    listen: HostPort | None
+    """None for a gateway that only reads files."""
+    certificate: Path | None
+    """None if the service speaks plain HTTP."""
+    after: tuple[str, ...] = ()
+    """The services that must be ready before it starts."""
+
+    def fetch_problems(self) -> list[str] | None:
+        """Return the reasons why the service is not ready, or None if it does not respond."""
+        if self.listen is None:
+            return None
+        host = to_local_host(self.listen.host)
+        try:
+            document = json.loads(self._request_readiness(host, self.listen.port))
+            if document["ready"]:
+                return []
+            return [str(reason) for reason in document["missing"]] or ["no reason given"]
+        except (OSError, HTTPException, ValueError, LookupError, TypeError):
+            return None
+
+    def _request_readiness(self, host: str, port: int) -> bytes:
+        if self.certificate is not None:
+            context = pinned_tls_context(self.certificate, check_dates=False)
+            return HttpsClient(host, port, context, PROBE_TIMEOUT_S).request("GET", "/readyz")[1]
+        connection = HTTPConnection(host, port, timeout=PROBE_TIMEOUT_S)
+        try:
+            connection.request("GET", "/readyz")
+            return connection.getresponse().read()
+        finally:
+            connection.close()
+
+
+def list_services(folder: Path, instance: InstanceSettings | None = None) -> dict[str, BankService]:
+    """Return the services that have a settings file, in the order in which they start.
+
+    The gateway comes last, because a payment that it sends without the fraud service is held.
+    An instance has its own addresses and files, which `write_instance_settings` creates.
+
+    Raises:
+        OperationalError: A settings file is invalid, or books.toml is missing.
+    """
+    files = {name: folder / path for name, path in SETTINGS_FILES.items()}
+    services = []
+    if files[NODE].exists() and (instance is None or instance.node):
+        node = load_node(files[NODE], files=False)
+        group = "observer" if node.role == "observer" else "node"
+        address = HostPort(node.api_host, node.api_port)
+        services.append(BankService(NODE, group, files[NODE], address, node.tls_certificate))
+    books = load_books(files[BOOKS])
+    address = HostPort(books.api_host, books.api_port)
+    services.append(BankService(BOOKS, "books", files[BOOKS], address, books.tls_certificate))
+    if files[FRAUD].exists():
+        address = HostPort.parse(load_fraud(files[FRAUD]).listen)
+        services.append(BankService(FRAUD, "fraud", files[FRAUD], address, None, (BOOKS,)))
+    if files[GATEWAY].exists():
+        listen = load_gateway(files[GATEWAY]).listen
+        hub_address = HostPort.parse(listen) if listen else None
+        after = tuple(service.name for service in services if service.name != NODE)
+        services.append(
+            BankService(GATEWAY, "iso", files[GATEWAY], hub_address, books.tls_certificate, after)
+        )
+    if instance is not None:
+        services = [_move_to_instance(service, instance) for service in services]
+    return {service.name: service for service in services}
+
+
+def _move_to_instance(service: BankService, instance: InstanceSettings) -> BankService:
+    if service.name == NODE:
+        return service
+    # The fraud service has no authentication.
+    listen = service.listen and instance.locate(service.listen, is_private=service.name == FRAUD)
+    config = service.config.with_suffix(f".instance-{instance.name}.toml")
+    return replace(service, config=config, listen=listen)
+
+
+def find_addresses(services: Mapping[str, BankService]) -> dict[str, str | None]:
+    """Return the URLs of the web pages and of the payment hub's route, and the message folder."""
+    books = load_books(services[BOOKS].config)
+    gateway = load_gateway(services[GATEWAY].config)
+    public_host: str | None = None
+    with suppress(OSError, Refused):
+        public_host = urlsplit(decode_descriptor(gateway.card.read_bytes()).url).hostname
+
+    def format_url(address: HostPort, path: str) -> str:
+        host = (address.host in _WILDCARDS and public_host) or to_local_host(address.host)
+        return f"https://{HostPort(host, address.port)}{path}"
+
+    hub = format_url(HostPort.parse(gateway.listen), "/v1/iso20022") if gateway.listen else None
+    pages = format_url(HostPort(books.api_host, books.api_port), "/")
+    return {"pages": pages, "hub": hub, "folder": str(gateway.folder)}

@@ -1,0 +1,355 @@
+"""One run of `bank setup`: checks everything, plans, and then makes the missing changes.
+
+Every step compares its target with `bank.toml`, so a run can stop anywhere and be repeated. The
+steps that need no signature come first. The services' settings come last, because they must name
+only accounts and keys that the ledger has.
+"""
+
+import asyncio
+import fcntl
+import re
+import time
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank import access_setup, service_settings, store_setup, token_renewal
+from tallystick.deploy.bank.counterparties import Counterparties, OwnFile
+from tallystick.deploy.bank.instant_checks import SANCTIONS_WARNING
+from tallystick.deploy.bank.layout import BankFolder
+from tallystick.deploy.bank.ledger_plan import LedgerPlan, list_roles, plan_ledger
+from tallystick.deploy.bank.monitoring_setup import share_rules
+from tallystick.deploy.bank.restored_folder import check_lost_revocations, plan_removed_people
+from tallystick.deploy.bank.role_keys import TEMPORARY, RoleKeys
+from tallystick.deploy.bank.settings import SettingsFile
+from tallystick.deploy.bank.setup_approval import SetupApproval, Step
+from tallystick.deploy.bank.setup_context import Change, SetupContext, read_state
+from tallystick.deploy.bank.signing_setup import plan_signed_screening
+from tallystick.deploy.compliance.ledger_setup import TIMEOUT_S
+from tallystick.deploy.compliance.setup_options import record_opened_account
+from tallystick.deploy.founding.party_folder import KeySigner, PartyFolder
+from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, SETTLEMENT_ACCOUNT
+from tallystick.network.wire.transactions import Attest, ChangePolicy, ReplaceKeys, SetSigningLimits
+from tallystick.services.iso.interbank.bank_file import BankFile
+from tallystick.wallet.client import Wallet
+from tallystick.wallet.core import approvals
+from tallystick.wallet.core.outcomes import Settled
+from tallystick.wallet.core.signing_limits import SIGNERS_LEVEL
+from tallystick.wallet.errors import WalletError
+from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.endpoints import Timeouts
+
+LEVEL_MIN: Final = 7
+"""The first protocol level with signing limits and delegated roles."""
+ROUNDS_MAX: Final = 4
+"""How often the ledger is planned again because another party opened an account in between."""
+POLL_INTERVAL_S: Final = 1.0
+_TIMEOUTS: Final = Timeouts(connect_s=10.0, answer_s=10.0)
+"""Longer than a payment's, because one slow response would end the whole run."""
+_LOOPBACK: Final = re.compile(r"//(127\.|localhost:|\[::1\])")
+_LEVEL_7_WARNING: Final = (
+    "At protocol level 7, the gateway cannot cancel a queued payment alone, one root key can weaken "
+    "dual approval at once, and at most 16 sanctions hits block amounts on the settlement account. "
+    "`tallystick bank check` lists what is not enforced. Ask the governor for level 8."
+)
+
+
+class Plan(NamedTuple):
+    """The descriptions of the changes, in three groups, and the names of the missing banks."""
+
+    unsigned: list[str]
+    signed: list[str]
+    final: list[str]
+    missing_banks: list[str]
+
+
+@dataclass(frozen=True, slots=True)
+class Signing:
+    """The keys that may sign besides the bank's online keys."""
+
+    signers: Sequence[KeySigner]
+    uses_root_keys: bool
+
+
+@asynccontextmanager
+async def open_setup(
+    path: Path, password_file: Path | None, report: Callable[[str], None]
+) -> AsyncIterator["SetupRun"]:
+    """Read `bank.toml`, lock its folder and connect. `report` receives each completed change."""
+    file = SettingsFile(path)
+    folder = BankFolder(file.path.parent)
+    party = PartyFolder.load(folder.path, password_file)
+    bank = party.read_descriptor().participant
+    if not bank or not folder.books_config.exists():
+        raise OperationalError(
+            f"{party.name} has no books service. Only a bank with a validator or an observer, or on "
+            "a confidential network, can be set up, after `tallystick network launch`"
+        )
+    with (folder.path / "party.json").open("rb") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise OperationalError(f"another `bank setup` is running in {folder.path}") from None
+        token = token_renewal.read_setup_token(party)
+        async with Wallet(folder.path, token=token, timeouts=_TIMEOUTS) as wallet:
+            wallet.own_account = wallet.terms.root_account(bank)
+            context = SetupContext(file, party, bank, wallet, read_state(folder.state_file))
+            roles = await _check_network(context)
+            books_changes, url = service_settings.plan_books_settings(context)
+            async with store_setup.open_store(context, url) as store:
+                yield SetupRun(store, RoleKeys(context, roles), books_changes, report)
+
+
+async def _check_network(context: SetupContext) -> list[str]:
+    """Check the settings against the ledger, and return the roles that the bank needs."""
+    wallet = context.wallet
+    try:
+        await wallet.learn_banks()
+        await wallet.learn_assets()
+        level = (await wallet.level()).level
+        roles = await list_roles(context)
+    except WalletError as error:
+        cause = error.message.rstrip(".")
+        context.file.report("network", f"{cause}. Start the node with `network launch`.")
+        context.file.raise_problems()
+        raise
+    if level < LEVEL_MIN:
+        message = f"set-up needs protocol level {LEVEL_MIN}, but the network is at level {level}"
+        context.file.report("network", message)
+    elif level == LEVEL_MIN:
+        context.warn(_LEVEL_7_WARNING)
+    if context.settings.four_eyes and LEVEL_MIN <= level < SIGNERS_LEVEL:
+        context.warn(
+            f"Until protocol level {SIGNERS_LEVEL}, every approver and treasurer can pay alone, and "
+            "one reviewer can lift a block. Repeat this command after the upgrade."
+        )
+    if context.settings.instant:
+        context.warn(SANCTIONS_WARNING)
+    is_remote = any(not _LOOPBACK.search(node.url) for node in wallet.network.endpoints)
+    if is_remote and _LOOPBACK.search(f"//{context.settings.gateway}"):
+        context.warn("`gateway` is a loopback address, which other machines cannot reach.")
+    context.file.resolve_assets(wallet.terms.exponents)
+    return roles
+
+
+class SetupRun:
+    """Call `plan`, then `apply`, and then `wait_for_banks`."""
+
+    def __init__(
+        self,
+        store: store_setup.Store,
+        keys: RoleKeys,
+        books_changes: list[Change],
+        report: Callable[[str], None],
+    ) -> None:
+        context = self.context = store.context
+        self._store, self._keys, self._report = store, keys, report
+        self._first_changes = books_changes
+        self.counterparties = Counterparties(store)
+        self.own_file = OwnFile(store)
+        self.accounts: dict[str, str] = {}
+        """The id of each account that exists, by its purpose."""
+        self.approval = SetupApproval(context.wallet.digester)
+        if context.folder.approval_file.exists():
+            self.approval = SetupApproval.read(
+                context.folder.approval_file, context.wallet.digester
+            )
+
+    async def plan(self, *, reappoint: bool = False) -> Plan:
+        """Return the plan, or raise `ConfigError` with every problem. Change nothing."""
+        context = self.context
+        for finding in check_lost_revocations(context.folder.path):
+            context.warn(f"{finding.message} {finding.remedy}")
+        self._first_changes += [
+            *await plan_removed_people(context, reappoint=reappoint),
+            *self._keys.plan(self.own_file.keys_path),
+            *access_setup.plan_tokens(context, self._keys.signers),
+            *token_renewal.plan_renewal(context),
+            *await store_setup.plan_screening(self._store),
+        ]
+        if context.settings.exchange.is_file():
+            context.file.report("exchange", "must be a folder")
+        await self.counterparties.check_own_bic()
+        context.file.raise_problems()
+        others = await self.counterparties.plan()
+        self._first_changes += others.changes
+        if not others.payable_count and not others.missing:
+            context.warn(
+                f"No other bank can be paid yet. Put their files into {context.settings.exchange}, "
+                "and repeat this command."
+            )
+        if context.state.removed:
+            return Plan(_describe(self._first_changes), [], [], [])
+        temporary = self._keys.open_key_file(TEMPORARY) or LocalSigner.generate()
+        ledger, bank_file = await self._plan_signatures(temporary.key)
+        final_changes = await self._plan_final_changes(ledger, bank_file)
+        context.file.raise_problems()
+        signed = [step.description for step in ledger.steps]
+        if not bank_file.signatures:
+            signed.append("Sign the public bank file and the gateway's descriptor.")
+        return Plan(
+            _describe(self._first_changes), signed, _describe(final_changes), others.missing
+        )
+
+    async def apply(self, signing: Signing) -> bool:
+        """Make the changes. Return False if the approval file is waiting for signatures."""
+        await self.apply_changes(self._first_changes)
+        if self.context.state.removed:  # the remaining steps would appoint them again
+            return True
+        for _ in range(ROUNDS_MAX):
+            temporary = self._keys.open_key_file(TEMPORARY) or self._keys.create_key_file(TEMPORARY)
+            ledger, bank_file = await self._plan_signatures(temporary.key)
+            self._sign(ledger, bank_file, temporary, signing)
+            if await self._send_signed_steps():
+                break
+        else:
+            raise OperationalError("other accounts keep being opened; repeat this command")
+        if not any(temporary.key in step.approval.keys for step in self.approval.steps):
+            self._keys.delete_temporary_key()
+        if self.approval.describe_missing():
+            return False
+        bank_file = self.approval.bank_file or bank_file
+        final_changes = await self._plan_final_changes(ledger, bank_file)
+        self.context.file.raise_problems()
+        await self.apply_changes(final_changes)
+        await share_rules(self.context)
+        self.context.folder.approval_file.unlink(missing_ok=True)
+        await self._warn_of_root_funds()
+        return True
+
+    async def wait_for_banks(self, missing: list[str], timeout_s: float) -> list[str]:
+        """Import the files of the `missing` banks as they arrive, and return those that did not."""
+        deadline_s = time.monotonic() + timeout_s
+        reported: list[str] = []
+        while missing:
+            plan = await self.counterparties.plan()
+            await self.apply_changes(plan.changes)
+            if not (missing := plan.missing) or time.monotonic() >= deadline_s:
+                break
+            if missing != reported:
+                folder, reported = self.context.settings.exchange, missing
+                self._report(f"Waiting for the files of {', '.join(missing)} in {folder}.")
+            await asyncio.sleep(POLL_INTERVAL_S)
+        return missing
+
+    async def _plan_signatures(self, temporary_key: bytes) -> tuple[LedgerPlan, BankFile]:
+        keys = {role: signer.key for role, signer in self._keys.signers.items()}
+        ledger = await plan_ledger(self.context, keys, temporary_key, self.approval.steps)
+        self.accounts = {
+            purpose: account.id.hex()
+            for purpose, account in ledger.accounts.items()
+            if not account.is_new
+        }
+        return ledger, self.own_file.build(ledger.accounts[SETTLEMENT_ACCOUNT], ledger.root)
+
+    async def _plan_final_changes(self, ledger: LedgerPlan, bank_file: BankFile) -> list[Change]:
+        return [
+            *service_settings.plan_service_settings(self.context, self._keys, ledger.accounts),
+            *await plan_signed_screening(self._store),
+            *access_setup.plan_profiles(self.context, self._keys, ledger.accounts),
+            *await store_setup.plan_reviewer_names(self._store, ledger.accounts),
+            *self.own_file.plan_publication(bank_file),
+        ]
+
+    def _sign(
+        self, ledger: LedgerPlan, bank_file: BankFile, temporary: KeySigner, signing: Signing
+    ) -> None:
+        """Sign with every key that is at hand, and store the result before anything is sent."""
+        context, root = self.context, ledger.root
+        for purpose, account in self.accounts.items():
+            record_opened_account(context.folder.fraud_config, purpose, account)
+        unsigned_file = None if bank_file.signatures else bank_file
+        approval = SetupApproval(
+            context.wallet.digester, ledger.steps, unsigned_file, root.keys, root.threshold
+        )
+        now_ms = context.wallet.now_ms()
+        approval.adopt_signatures(self.approval, now_ms)
+        earlier_steps, self.approval = self.approval.steps, approval
+        online_keys = self._keys.signers
+        former_gateway_key = self._keys.open_key_file(SETTLEMENT_ACCOUNT)
+        signers = online_keys[SETTLEMENT_ACCOUNT], former_gateway_key, online_keys[ACCOUNT_OPENER]
+        for signer in [*signers, temporary, *signing.signers]:
+            if signer is not None:
+                approval.sign(signer)
+        for source in context.party.list_present_root_keys() if signing.uses_root_keys else ():
+            if approval.count_missing()["root"]:
+                try:
+                    approval.sign(context.party.open_root_key(source))
+                except WalletError as error:
+                    context.warn(f"A root key did not sign: {error.message}")
+        has_expired = any(s.approval.transaction.valid_until_ms <= now_ms for s in earlier_steps)
+        if has_expired and approval.describe_missing():
+            context.warn("The earlier approval file had expired, and was replaced.")
+        if approval.steps or approval.bank_file:
+            approval.write(context.folder.approval_file)
+
+    async def _send_signed_steps(self) -> bool:
+        """Send the steps that are signed and depend on no unsigned one.
+
+        Return False if an account got another id than planned, which outdates the later steps.
+        """
+        waiting_senders: set[bytes] = set()
+        is_incomplete = bool(self.approval.describe_missing())
+        for step in list(self.approval.steps):
+            sender = step.approval.transaction.account
+            if step.approval.missing and step.opens:
+                break
+            is_early = is_incomplete and self._needs_whole_plan(step)
+            if step.approval.missing or is_early or sender in waiting_senders:
+                waiting_senders.add(sender)
+            elif await self._send(step) != step.opens:
+                return False
+        return True
+
+    def _needs_whole_plan(self, step: Step) -> bool:
+        """Return whether a step must wait for all signatures: it would stop a service until its
+        settings are rewritten, or it needs another step to be safe or valid.
+        """
+        transaction = step.approval.transaction
+        kinds = {type(other.approval.transaction) for other in self.approval.steps}
+        if Attest in kinds and isinstance(transaction, Attest | ChangePolicy | SetSigningLimits):
+            return True
+        if isinstance(transaction, ReplaceKeys):
+            return self._keys.signers[SETTLEMENT_ACCOUNT].key not in step.approval.keys
+        return isinstance(transaction, ChangePolicy) and bool(transaction.roles)
+
+    async def _send(self, step: Step) -> bytes:
+        """Send a step and remove it from the approval file. Return the account that it opened."""
+        folder = self.context.folder
+        transaction = approvals.build_signed_transaction(step.approval)
+        outcome = await self.context.wallet.send(transaction, timeout_s=TIMEOUT_S)
+        opened = outcome.opened if isinstance(outcome, Settled) else None
+        if opened:
+            record_opened_account(folder.fraud_config, step.purpose, opened.hex())
+            self.accounts[step.purpose] = opened.hex()
+        self.approval.steps.remove(step)
+        self.approval.write(folder.approval_file)
+        if not isinstance(outcome, Settled):
+            raise OperationalError(
+                f'"{step.description}" did not settle: {outcome}. Repeat this command'
+            )
+        self._report(f"done: {step.description}")
+        return opened or b""
+
+    async def apply_changes(self, changes: Iterable[Change]) -> None:
+        for change in changes:
+            if (pending := change.apply()) is not None:
+                await pending
+            if change.description:
+                self._report(f"done: {change.description}")
+
+    async def _warn_of_root_funds(self) -> None:
+        amounts = (await self.context.wallet.balance()).amounts
+        if funds := ", ".join(f"{amount:,} {code}" for code, amount in amounts.items() if amount):
+            self.context.warn(
+                f"The root account holds {funds}, which the gateway cannot spend. While the services "
+                f"run, move it with the root keys: tallystick pay {self.own_file.public_path} "
+                f"AMOUNT ASSET --as {self.context.party.name}"
+            )
+
+
+def _describe(changes: Iterable[Change]) -> list[str]:
+    return [change.description for change in changes if change.description]

@@ -1,0 +1,270 @@
+"""The part of `bank setup` that goes into the books database: lists, embargoes and names.
+
+It writes to the database directly, so the services need not have run yet.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+from sqlalchemy import Connection, inspect
+
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.bank.ledger_plan import Account, reviewer_purpose
+from tallystick.deploy.bank.service_settings import SQLITE
+from tallystick.deploy.bank.setup_context import Change, SetupContext
+from tallystick.deploy.compliance.bank_setup import read_sanctions_list
+from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.compliance.screening import hits
+from tallystick.services.books.compliance.screening.lists import (
+    EMBARGO_LIST,
+    ListVersion,
+    list_versions,
+    load_list_content,
+)
+from tallystick.services.books.compliance.screening.policy import Policy
+from tallystick.services.books.compliance.screening.signed_log import read_policy
+from tallystick.services.books.config import BooksConfig, database_url, load_config
+from tallystick.services.db.connections import Database
+from tallystick.services.db.session_monitor import is_earlier_release_connected
+from tallystick.services.fraud.screening import embargoes, list_import
+from tallystick.services.fraud.screening.entries import (
+    SanctionsList,
+    decode_entries,
+    encode_entries,
+)
+from tallystick.services.iso.store.interbank_tables import HUB_CARDS
+from tallystick.services.iso.store.store_setup import prepare_store
+from tallystick.services.personal_data import payee_directory
+from tallystick.services.personal_data.authors import conceal_principal
+from tallystick.services.personal_data.identifiers import ledger_account_identifier
+from tallystick.services.personal_data.payee_directory import Entry
+from tallystick.services.personal_data.payee_entry import Payee, build_payee
+from tallystick.services.personal_data.vault import Vault, open_vault
+
+T = TypeVar("T")
+
+_NEW_SETTINGS: Final = "four_eyes instant payment_id schedule_orders structured_addresses"
+"""The settings that a running instance of the previous release would disregard."""
+
+
+@dataclass(slots=True)
+class Store:
+    """A bank's database, which counts as empty while it has no tables or cannot be reached."""
+
+    context: SetupContext
+    config: BooksConfig
+    database: Database
+    is_ready: bool = False
+    _vault: Vault | None = None
+
+    @property
+    def vault(self) -> Vault:
+        """The keys of the personal data. They are opened late, so that a dry run creates none."""
+        self._vault = self._vault or open_vault(self.config, self.context.folder.books_config)
+        return self._vault
+
+    async def read(self, work: Callable[[Connection, int], T], default: T) -> T:
+        """Return `work(connection, bank)`, or `default` if the database is empty."""
+        return await self.database.read(work, self.context.bank) if self.is_ready else default
+
+    def defer(self, work: Callable[..., object], *args: object) -> Callable[[], Awaitable[object]]:
+        """Return an action that durably runs `work(connection, bank, *args, now_ms)`."""
+        return lambda: self.database.write_durably(work, self.context.bank, *args, unix_ms())
+
+    async def prepare(self) -> None:
+        genesis = self.context.wallet.network.genesis
+        await self.database.write_durably(prepare_store, self.vault, genesis)
+        self.is_ready = True
+
+    async def find_payees(self, identifier: str) -> Sequence[Entry]:
+        """Return the current directory entries that have an identifier."""
+
+        def find(connection: Connection, bank: int) -> Sequence[Entry]:
+            entries = payee_directory.find_entries(connection, self.vault, bank, [identifier])
+            return entries.get(identifier, ())
+
+        return await self.read(find, ())
+
+    async def replace_payees(self, old: Collection[Entry], new: Sequence[Payee]) -> None:
+        """End some directory entries and add others, in one transaction."""
+        bank, vault, now_ms = self.context.bank, self.vault, unix_ms()
+        author = conceal_principal(vault, "token:bank setup")
+        shared = [payee.account for payee in new if payee.is_bank]
+
+        def write(connection: Connection) -> None:
+            for entry_id in {entry.id for entry in old}:
+                payee_directory.remove_payee(connection, bank, entry_id, author, now_ms)
+            if payee_directory.add_payees(
+                connection, vault, bank, new, shared, author, now_ms, additional=True
+            ).wrong:
+                raise OperationalError("the payee directory has just changed; repeat this command")
+
+        await self.database.write_durably(write)
+
+
+@asynccontextmanager
+async def open_store(context: SetupContext, url: str) -> AsyncIterator[Store]:
+    """Open the database at `url`, and report it as a problem if it is unusable."""
+    path = context.folder.books_config
+    old_config = load_config(path)
+    config = replace(old_config, database=url)
+    database = _try_opening(context, config)
+    store = Store(context, config, database or open_books(old_config, path))
+    try:
+        with context.file.checking("database"):
+            store.is_ready = database is not None and await _has_tables(store, database)
+            was_set_up = context.folder.gateway_config.exists()
+            if was_set_up and not store.is_ready and url != old_config.database:
+                raise OperationalError(
+                    "the new database is empty, and the bank's messages, cases and payees are in "
+                    "the old one; first restore a `tallystick books backup` into it, or run "
+                    "`tallystick bank move-database` to move from SQLite to PostgreSQL"
+                )
+            if store.is_ready and await store.database.write(is_earlier_release_connected):
+                problem = "cannot be set while a service runs an earlier release; upgrade it first"
+                for name in filter(partial(getattr, context.settings), _NEW_SETTINGS.split()):
+                    context.file.report(name, problem)
+        yield store
+    finally:
+        await store.database.close()
+        if store._vault is not None:
+            store._vault.close()
+
+
+def _try_opening(context: SetupContext, config: BooksConfig) -> Database | None:
+    """Return the database, or None after reporting why it cannot be opened."""
+    with context.file.checking("database"):
+        return open_books(config, context.folder.books_config)
+    return None  # type: ignore[unreachable]  # `checking` suppresses the error
+
+
+async def _has_tables(store: Store, database: Database) -> bool:
+    url = database_url(store.config, store.context.folder.books_config.parent)
+    if url.startswith(SQLITE) and not (file := Path(url.removeprefix(SQLITE))).exists():
+        if not file.parent.is_dir():
+            raise OperationalError(f"the folder {file.parent} does not exist")
+        return False
+    return await database.write(lambda connection: inspect(connection).has_table(HUB_CARDS.name))
+
+
+async def plan_screening(store: Store) -> list[Change]:
+    """Plan the database's tables, the sanctions lists, the embargoes and dual clearing."""
+    context = store.context
+    settings = context.settings
+    changes = [] if store.is_ready else [Change("Create the books database.", store.prepare)]
+    no_versions: list[ListVersion] = []
+    versions = {version.name: version for version in await store.read(list_versions, no_versions)}
+    policy = await store.read(read_policy, Policy())
+    names = [name.lower() for name in settings.lists]
+    missing = set(names) - versions.keys()
+    is_first_run = not context.folder.gateway_config.exists()
+    for name, path in settings.lists.items():
+        with context.file.checking(f"lists.{name}", is_fatal=is_first_run):
+            content = read_sanctions_list(name, _resolve_path(context, path))
+            changes += await _plan_import(store, name.lower(), content, versions.get(name.lower()))
+            missing.discard(name.lower())
+            if problem := list_import.describe_future_date(content, unix_ms()):
+                context.file.report(f"lists.{name}", problem, is_fatal=False)
+    with context.file.checking("screening.embargoes"):
+        changes += await _plan_embargoes(store, versions.get(EMBARGO_LIST))
+    for name in sorted(versions.keys() & set(context.state.lists) - {*names, EMBARGO_LIST}):
+        if missing:  # one of them may be its replacement
+            context.warn(f"The list {name} stays in force until {min(missing)} can be imported.")
+            names.append(name)
+        else:
+            removal = store.defer(list_import.remove_list, name)
+            verb = "Ask two reviewers to stop" if name in policy.lists else "Stop"
+            changes.append(Change(f"{verb} screening against the list {name}.", removal))
+            if name in policy.lists:  # a later run removes it
+                names.append(name)
+    is_lifting = EMBARGO_LIST in policy.lists and EMBARGO_LIST in context.state.lists
+    if settings.screening.embargoes or is_lifting:
+        names.append(EMBARGO_LIST)
+    is_dual = settings.screening.dual_clearing or policy.is_enforced
+    if is_dual != await store.read(hits.requires_dual_approval_to_clear, False):
+        reviewers = "two reviewers" if is_dual else "one reviewer, instead of two,"
+        description = f"Require {reviewers} to clear a hit."
+        switch = store.defer(hits.set_dual_approval_to_clear, is_dual)
+        changes.append(Change(description, switch))
+
+    def record_lists() -> None:
+        context.state.lists = names
+        context.save_state()
+
+    return changes if context.state.lists == names else [*changes, Change("", record_lists)]
+
+
+async def _plan_embargoes(store: Store, version: ListVersion | None) -> list[Change]:
+    context = store.context
+    configured = context.settings.screening.embargoes
+    if not configured and EMBARGO_LIST not in context.state.lists:
+        return []
+    countries = embargoes.parse_countries(configured) if configured else []
+    if (home := context.settings.bic[4:6]) in countries:
+        context.warn(f"The embargo on {home}, the country of your BIC, makes every payment a hit.")
+    current = await store.read(embargoes.read_embargoes, list[str]())
+    if countries == current and not (version and version.needs_import):
+        return []
+    sentences = [f"Embargo {', '.join(countries)}."] if countries else []
+    if lifted := ", ".join(code for code in current if code not in countries):
+        sentences.append(f"Lift the embargo on {lifted}, which bank.toml does not list.")
+        required = (await store.read(read_policy, Policy())).lists.get(EMBARGO_LIST, ())
+        if any(code not in countries for code, _, _ in required):
+            sentences.append("It stays until two reviewers have signed this.")
+    action = store.defer(list_import.remove_list, EMBARGO_LIST)
+    if countries:
+        action = store.defer(embargoes.replace_embargoes, countries)
+    return [Change(" ".join(sentences), action)]
+
+
+def _resolve_path(context: SetupContext, path: str) -> str:
+    return str(context.folder.path / Path(path).expanduser())
+
+
+async def _plan_import(
+    store: Store, name: str, content: SanctionsList, current: ListVersion | None
+) -> list[Change]:
+    context = store.context
+    for warning in content.warnings:
+        context.warn(f"The list {name}: {warning}")
+    date = content.published or content.file_date
+    is_changed = current is None or current.digest != encode_entries(content.entries)[1]
+    if current is not None:
+        if date and current.is_newer_than(date, unix_ms()):
+            context.warn(f"The list {name} in force is newer than its file, and was kept.")
+            return []
+        retaining = await store.read(list_import.find_lists_with_retained_entries, set[str]())
+        if problem := list_import.describe_list_regression(
+            current, content, unix_ms(), name in retaining
+        ):
+            raise OperationalError(
+                f"{problem}; download it again, or use `tallystick fraud screening import --force`"
+            )
+        if not is_changed and date == current.published and not current.needs_import:
+            return []
+    description = f"Import the list {name}. Entries: {len(content.entries):,}."
+    if current is not None and is_changed:
+        with suppress(OperationalError):  # the import repairs a corrupt copy
+            stored = await store.database.read(load_list_content, current)
+            ids = {entry.id for entry in decode_entries(name, stored or b"", current.digest)}
+            if removed := ids - {entry.id for entry in content.entries}:
+                description += f" No longer listed: {len(removed):,}."
+                if context.settings.four_eyes:
+                    description += " Beyond the allowance, only signed removals apply."
+    return [Change(description, store.defer(list_import.import_list, name, content))]
+
+
+async def plan_reviewer_names(store: Store, accounts: Mapping[str, Account]) -> list[Change]:
+    """Plan the directory entries from which pages show the names of the reviewers' accounts."""
+    payees = []
+    for name in store.context.settings.reviewers:
+        payee = build_payee(name, accounts[reviewer_purpose(name)].id)
+        if not await store.find_payees(ledger_account_identifier(payee.account)):
+            payees.append(payee)
+    description = "Add the reviewers' names to the payee directory, so that pages show them."
+    return [Change(description, partial(store.replace_payees, (), payees))] if payees else []

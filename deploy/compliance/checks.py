@@ -1,0 +1,269 @@
+"""The checks of `tallystick compliance check`.
+
+They read fraud.toml, the books database and the fraud service's `/readyz`, and need no key.
+"""
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import aiohttp
+import msgspec
+from msgspec import Struct
+from sqlalchemy import func, select
+
+from tallystick.cli.fraud.support import format_config_option, read_opened_accounts
+from tallystick.common.address import HostPort, to_local_host
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.deploy.doctor.findings import (
+    Finding,
+    error_finding,
+    ok_finding,
+    warning_finding,
+)
+from tallystick.services.books.compliance.cases.pending_payments import find_pending_hits
+from tallystick.services.books.compliance.restores.reopening import read_restored_ms
+from tallystick.services.books.compliance.screening.hits import requires_dual_approval_to_clear
+from tallystick.services.books.compliance.screening.lists import count_lost_freezes
+from tallystick.services.books.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.books.compliance.screening.tables import STOPPED
+from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.books.database.store.tables import APPROVALS
+from tallystick.services.books.queries.active_limits import get_protocol_level
+from tallystick.services.books.queries.name_lookup import lookup_account_bank
+from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
+from tallystick.services.fraud.features import VERSION
+from tallystick.services.fraud.model_approval import read_approval_state
+from tallystick.services.fraud.models.model_store import load_model
+from tallystick.services.fraud.monitoring.rule_store import RuleStore, genesis_decimals
+from tallystick.services.fraud.screening.administration import (
+    BankStatus,
+    read_bank_status,
+    require_migrated_tables,
+    resolve_bank,
+)
+from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
+from tallystick.services.fraud.screening.composition import open_screener
+from tallystick.services.fraud.screening.coverage import read_coverage
+from tallystick.services.fraud.shared_files import synchronize_directories
+
+PAUSING_LEVEL: Final = 7
+"""The first protocol level at which a hit pauses pending payments."""
+BOOKS_LAG_MS_MAX: Final = 120_000
+"""An idle network produces a block at least once a minute."""
+READYZ_TIMEOUT_S: Final = 10.0
+
+
+class _Validators(Struct):
+    connected: int = 0
+    total: int = 0
+
+
+class _Readiness(Struct):
+    missing: tuple[str, ...] = ()
+    validators: _Validators | None = None
+
+
+async def check_bank(path: Path, bank_text: str) -> list[Finding]:
+    """Return the findings for the bank that `bank_text` names, or else for the attester's bank."""
+    config = load_config(path)
+    await synchronize_directories(config)
+    books = open_books_database(config)
+    try:
+        await books.database.read(require_migrated_tables)
+        bank = await books.run_query(_find_bank, config, bank_text)
+        name = (await books.load_banks()).name_of(bank)
+        checks = _BankChecks(config, format_config_option(path), bank, name, books)
+        return [
+            *await books.run_query(lambda snapshot: list(checks.check_ledger(snapshot))),
+            await checks.check_connection(),
+            *checks.check_sanctions_lists(await books.database.read(read_bank_status, bank)),
+            *await books.run_query(lambda snapshot: list(checks.check_waiting(snapshot))),
+            checks.check_customer_names(await count_unnamed_customers(books, config, path, bank)),
+            checks.check_hit_dual_approval(
+                await books.database.read(requires_dual_approval_to_clear, bank)
+            ),
+            checks.check_monitoring(),
+            checks.check_model(),
+        ]
+    finally:
+        await books.database.close()
+
+
+async def count_unnamed_customers(books: Books, config: FraudConfig, path: Path, bank: int) -> int:
+    """Count the bank's accounts without a name, other than those that `init` has opened."""
+    own_accounts = set(map(bytes.fromhex, (config.account, *read_opened_accounts(path).values())))
+    async with open_screener(config, books) as screener:
+        return await books.run_query(count_unnamed_accounts, screener.vault, bank, own_accounts)
+
+
+def _find_bank(snapshot: ReadSnapshot, config: FraudConfig, bank_text: str) -> int:
+    if bank_text:
+        return resolve_bank(snapshot.banks, bank_text)
+    if (bank := lookup_account_bank(snapshot, bytes.fromhex(config.account))) is None:
+        raise OperationalError(
+            "the books service does not know the `account` in fraud.toml; check that the service "
+            "is running, or name your bank with --bank"
+        )
+    return bank
+
+
+class _BankChecks:
+    def __init__(
+        self, config: FraudConfig, config_option: str, bank: int, name: str, books: Books
+    ) -> None:
+        self._config, self._bank, self._genesis = config, bank, books.genesis
+        self._config_option = config_option
+        self._name = name
+        self._init_command = f"tallystick compliance init --as {self._name}{config_option}"
+
+    def check_ledger(self, snapshot: ReadSnapshot) -> Iterator[Finding]:
+        """Check that the ledger's rules, roles and protocol level enforce screening."""
+        if unix_ms() - snapshot.as_of.time_ms > BOOKS_LAG_MS_MAX:
+            message = "The books service is behind the ledger, so these findings may be outdated."
+            yield error_finding("books", message, "Start the books service, or see its log.")
+        coverage = read_coverage(snapshot, self._bank)
+        gaps = coverage.describe_gaps()
+        remedy = (
+            f"{self._init_command} --if-missing hold" if coverage.fail_open else self._init_command
+        )
+        yield from (error_finding("ledger", gap, remedy) for gap in gaps)
+        if coverage.attester is not None and coverage.attester.hex() != self._config.account:
+            message = f"The attester is {coverage.attester.hex()}, not the `account` in fraud.toml."
+            yield error_finding("ledger", message, "Correct `account`, or assign the role to it.")
+        elif not gaps:
+            yield ok_finding("ledger", "Hits and unscreened payments are stopped in every asset.")
+        if (level := get_protocol_level(snapshot)) < PAUSING_LEVEL:
+            yield error_finding(
+                "pending payments",
+                f"At protocol level {level}, a hit does not stop a payment that is already pending.",
+                f"Ask the governor to upgrade the network to level {PAUSING_LEVEL}.",
+            )
+        elif self._config.token is None:
+            yield error_finding(
+                "pending payments",
+                "The service has no token with which to pause payments or freeze a customer.",
+                "Set `token` in fraud.toml to your bank's token, with submit and read:own.",
+            )
+
+    async def check_connection(self) -> Finding:
+        listen = self._config.listen
+        timeout = aiohttp.ClientTimeout(total=READYZ_TIMEOUT_S)
+        try:
+            address = HostPort.parse(listen)
+            local_address = HostPort(to_local_host(address.host), address.port)
+            async with (
+                aiohttp.ClientSession(timeout=timeout) as session,
+                session.get(f"http://{local_address}/readyz", allow_redirects=False) as response,
+            ):
+                readiness = msgspec.json.decode(await response.read(), type=_Readiness)
+        except (aiohttp.ClientError, TimeoutError, msgspec.DecodeError):
+            message = f"The fraud service does not respond at {listen}."
+            return error_finding("service", message, f"tallystick fraud run{self._config_option}")
+        if response.status != 200:
+            message = f"The fraud service is not ready: {'; '.join(readiness.missing)}."
+            return error_finding("service", message, "See its log.")
+        validators = readiness.validators
+        if not self._config.connect or validators is None:
+            message = "Only payments sent to a node with `score_service` are screened."
+            return error_finding("service", message, "Set `connect = true` in fraud.toml.")
+        message = f"Connected to {validators.connected} of {validators.total} validators."
+        if validators.connected == validators.total:
+            return ok_finding("service", message)
+        build_finding = warning_finding if validators.connected else error_finding
+        return build_finding("service", message, "See the fraud service's log for the reason.")
+
+    def check_sanctions_lists(self, status: BankStatus) -> Iterator[Finding]:
+        """Check the sanctions lists, the embargoes and the undecided hits."""
+        now_ms = unix_ms()
+        bank_options = f"--bank {self._name}{self._config_option}"
+        name_lists = [version for version in status.lists if version.is_name_list]
+        if problem := status.describe_problem(now_ms):
+            yield error_finding("lists", problem)
+        else:
+            names = ", ".join(version.name for version in name_lists)
+            yield ok_finding("lists", f"The whole directory has been screened against {names}.")
+        for version in name_lists:
+            if staleness := version.describe_staleness(now_ms):
+                remedy = f"tallystick fraud screening import FORMAT PATH {bank_options}"
+                yield error_finding("lists", f"{staleness[0].upper()}{staleness[1:]}.", remedy)
+        has_embargo_list = len(name_lists) < len(status.lists)
+        if not has_embargo_list:
+            remedy = f"tallystick fraud screening embargo COUNTRIES {bank_options}"
+            yield warning_finding("embargoes", "No country is embargoed.", remedy)
+        if open_count := status.hits["open"]:
+            message = f"Hits that await a decision: {open_count:,}."
+            yield warning_finding("hits", message, "tallystick hits list --token-file FILE")
+
+    def check_waiting(self, snapshot: ReadSnapshot) -> Iterator[Finding]:
+        """Report the payments that wait for officers, and what a restore has left to them."""
+        connection, bank, remedy = snapshot.connection, self._bank, "tallystick hits list"
+        if lost_count := count_lost_freezes(connection, bank):
+            message = f"Freezes that a restore has lost: {lost_count:,}. No payment is clear."
+            advice = "Freeze these customers again, clear the hits, and then import the lists."
+            yield error_finding("freezes", message, advice)
+        pending_hits = find_pending_hits(snapshot, bank).values()
+        outgoing = sum("open" in states.values() for states in pending_hits)
+        held = load_stopped_payments(connection, STOPPED.c.bank == bank, STOPPED.c.state == "held")
+        if outgoing or held:
+            message = f"Payments that hits hold: {outgoing:,} outgoing, {len(held):,} incoming."
+            yield warning_finding("payments", message, remedy)
+        until_ms = read_restored_ms(connection) + self._genesis.parameters.max_validity_ms
+        is_open = APPROVALS.c.bank == bank, APPROVALS.c.open_until_ms.between(unix_ms(), until_ms)
+        if count := connection.scalar(select(func.count()).where(*is_open)):
+            message = f"Open approvals whose decline a restore may have lost: {count:,}."
+            yield warning_finding("approvals", message, "Review them on the Approvals page.")
+
+    def check_customer_names(self, unnamed_count: int) -> Finding:
+        remedy = f"tallystick payees import FILE --as {self._name}"
+        if not self._config.require_payee_name:
+            message = "A payee without a name can be paid without being screened."
+            return error_finding(
+                "customers", message, f"{remedy}, and set require_payee_name = true"
+            )
+        if not unnamed_count:
+            return ok_finding("customers", "Every account has a name in the payee directory.")
+        message = f"Accounts without a name in the payee directory: {unnamed_count:,}."
+        if self._config.require_payer_name:
+            message += " Their payments have no screening result."
+            return warning_finding("customers", message, remedy)
+        message += " Their holders can pay without being screened."
+        return error_finding("customers", message, f"{remedy}, and set require_payer_name = true")
+
+    def check_hit_dual_approval(self, is_required: bool) -> Finding:
+        if is_required:
+            return ok_finding("clearing", "Clearing a hit needs two officers.")
+        bank_options = f"--bank {self._name}{self._config_option}"
+        remedy = f"tallystick fraud screening set --dual-clearing {bank_options}"
+        return warning_finding("clearing", "One officer can clear a hit alone.", remedy)
+
+    def check_monitoring(self) -> Finding:
+        remedy = 'See "Activate the rules" in docs/guides/monitoring-rules.md.'
+        for settings in self._config.monitoring:
+            if settings.bank != self._bank:
+                continue
+            store = RuleStore(self._config.rules, settings, genesis_decimals(self._genesis))
+            state = store.read_state()
+            if state.active and (rules := store.load(state.active).rules):
+                return ok_finding("monitoring", f"Active rules: {len(rules)}.")
+            if state.shadow:
+                remedy = self._format_approval_command(f"rules activate {state.shadow[:12]}")
+        return warning_finding("monitoring", "No monitoring rule is active.", remedy)
+
+    def check_model(self) -> Finding:
+        config = self._config
+        state = read_approval_state(config.models, config.keys, config.trusted_until)
+        remedy = self._format_approval_command(
+            f"approve {state.shadow[:12]}" if state.shadow else f"train --features {VERSION}"
+        )
+        if state.active is None:
+            return warning_finding("model", "No fraud model is approved.", remedy)
+        version = load_model(config.models, state.active).feature_version
+        message = f"Model {state.active[:12]}, of version {version}, is active."
+        if version < VERSION:
+            return warning_finding("model", f"{message} Version {VERSION} detects more.", remedy)
+        return ok_finding("model", message)
+
+    def _format_approval_command(self, arguments: str) -> str:
+        return f"tallystick fraud {arguments} --as OFFICER --keystore FILE{self._config_option}"

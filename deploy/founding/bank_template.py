@@ -1,0 +1,121 @@
+"""The commented `bank.toml` that `network launch` leaves in a bank's folder."""
+
+import os
+from pathlib import Path
+from typing import Final
+
+from tallystick.common.address import HostPort
+from tallystick.common.atomic_files import write_output
+from tallystick.deploy.founding.party_config import read_charter_time_zone
+from tallystick.deploy.founding.party_folder import LOOPBACK, PartyFolder
+from tallystick.deploy.onboarding.node_setup import quote_toml
+from tallystick.wallet.transport.network_file import load_genesis
+
+GATEWAY_PORT: Final = 7691
+
+_TEMPLATE: Final = """\
+# Your bank. Fill in this file, then run `tallystick bank setup`. It shows its plan before it
+# changes anything. Run it again after every change. Paths are relative to this file.
+
+name = {name}
+bic = ""
+
+# The network's time zone, in which value dates begin. All banks should use the same one.
+{time_zone}
+
+# The address at which other banks and your payment hub reach your ISO 20022 gateway.
+gateway = {gateway}
+
+# Set-up writes your public file to this folder, and reads the other banks' files from it. If you
+# name the banks, it uses only their files, and waits for them.
+exchange = {exchange}
+# banks = [{banks}]
+
+# No one member of staff can pay, change a rule, clear a sanctions hit or weaken screening.
+four_eyes = true
+# payers = ["Tara Novak"]             # exceptions, who pay alone within the gateway's limits
+# readers = ["Rui Costa"]             # staff who only read
+
+# Your payment hub's interbank payments all have a UETR. If none has, as in SEPA, set "txid".
+payment_id = "uetr"                   # permanent once used; "any" accepts both, and is slower
+# schedule_orders = true              # keep customers' orders for later dates and holidays
+# instant = true                      # once your payment hub answers offers of instant payments
+
+# The defaults are SQLite and key files.
+# database = "postgresql://tallystick@db.example/books"
+# hsm = "pkcs11:token=bank?module-path=/usr/lib/softhsm/libsofthsm2.so&pin-source=file:hsm.pin"
+
+# What the gateway may pay alone. A larger payment waits for an approver.
+{assets}# What each customer of your payment hub may send. Your gateway enforces this, not the ledger. For
+# an exception, add a table with customer = "IBAN".
+# [[customer_limit]]
+# asset = "{first_asset}"
+# per_payment = "15000"
+# per_day = "25000"
+# action = "hold"                     # or "reject"
+
+# To survive the loss of a machine, use PostgreSQL and add one table for each machine.
+# [[instance]]
+# name = "a"
+# host = "10.0.0.1"
+
+# Each person runs `tallystick keys new FILE`, and gives you the public key that it prints.
+# Approvers sign large payments, and changes of the limits above. Name two, in case one is away.
+[approvers]
+# "Anna Meier" = "02..."
+
+# Treasurers prepare and sign the bank's own payments.
+[treasurers]
+# "Tara Novak" = "02..."
+
+# Reviewers are your compliance officers. They decide on held payments and sanctions hits.
+# Name at least two. The first one also endorses each change of the bank's rules.
+[reviewers]
+# "Carla Diaz" = "02..."
+# "Dev Patel" = "03..."
+
+# Download at least one sanctions list from its publisher.
+[lists]
+# ofac-sdn = "lists/ofac"             # a folder with sdn.csv and alt.csv
+# un = "lists/consolidated.xml"
+# eu = "lists/targets.simple.csv"     # any other name is an OpenSanctions file
+
+[screening]
+embargoes = []                        # countries, such as ["IR", "KP"]
+# removal_allowance = 10              # list entries that may be removed without two signatures
+"""
+_ASSET: Final = """\
+[[asset]]
+code = "{code}"
+per_payment = "100,000{fraction}"
+per_day = "1,000,000{fraction}"
+reporting_threshold = "10,000{fraction}"  # scales the starter monitoring rules
+
+"""
+
+
+def write_bank_template(folder: PartyFolder, exchange: Path | None) -> bool:
+    """Write `bank.toml`. Return False if it exists, or the party is no bank with books."""
+    path = folder.path / "bank.toml"
+    is_bank = bool(folder.read_descriptor().participant)
+    if path.exists() or not is_bank or not (folder.path / "books").exists():
+        return False
+    genesis = load_genesis(folder.path / "genesis.json")
+    other_names = [entry.name for entry in genesis.participants if entry.name != folder.name]
+    zone = read_charter_time_zone(folder)
+    text = _TEMPLATE.format(
+        time_zone=f"time_zone = {quote_toml(zone)}" if zone else '# time_zone = "Europe/Berlin"',
+        first_asset=next((asset.code for asset in genesis.assets), "EUR"),
+        name=quote_toml(folder.name),
+        gateway=quote_toml(str(HostPort(folder.settings.host or LOOPBACK, GATEWAY_PORT))),
+        exchange=quote_toml(
+            os.path.relpath(exchange.resolve(), folder.path) if exchange else "exchange"
+        ),
+        banks=", ".join(map(quote_toml, other_names[-2:])),
+        assets="".join(
+            _ASSET.format(code=asset.code, fraction=f".{'0' * asset.exponent}".rstrip("."))
+            for asset in genesis.assets
+        ),
+    )
+    write_output(path, text.encode(), replace=False)
+    return True

@@ -1,0 +1,39 @@
+"""A party's folder warns about tokens that expire, or that a restore has made valid again."""
+
+import json
+import time
+
+import pytest
+from joserfc.jwk import ECKey
+
+from tallystick.cli.wallet_support.wallet_factory import read_token
+from tallystick.deploy.bank.restore_record import mark_restored_folder
+from tallystick.deploy.bank.restored_folder import check_lost_revocations
+from tallystick.deploy.credentials.tokens import issue_token
+from tallystick.services.books.backup.manifest import hash_file
+
+
+@pytest.mark.parametrize(
+    ("days", "token_id", "is_due"), [(89, "", True), (91, "", False), (1, "short-lived", False)]
+)
+def test_party_without_services_is_told_to_renew(tmp_path, capsys, days, token_id, is_due) -> None:
+    (tmp_path / "party.json").touch()
+    (path := tmp_path / "tokens/central-bank.jwt").parent.mkdir()
+    expires_s = int(time.time()) + days * 86_400
+    path.write_text(issue_token(ECKey.generate_key(), 1, "a", (), None, expires_s, (), token_id))
+    assert read_token(path) == path.read_text()
+    output = capsys.readouterr()
+    assert (output.out, f"rotate-issuer --folder {tmp_path}" in output.err) == ("", is_due)
+
+
+@pytest.mark.parametrize("is_copy", [True, False])
+def test_folder_from_an_unmarked_backup_warns_about_revocations(tmp_path, is_copy) -> None:
+    folder = tmp_path / "bank"
+    for name in "bank.toml", "tokens/jwks.json", *([] if is_copy else ["run/last-backup.json"]):
+        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).touch()
+    files = {"tokens/jwks.json": hash_file(folder / "tokens/jwks.json")}
+    manifest = {"created_at": "2026-01-05T02:00:00Z", "files": files}
+    (tmp_path / "manifest.json").write_text(json.dumps(manifest))
+    mark_restored_folder(tmp_path / "books-1", folder / "books/books.toml")
+    assert bool(list(check_lost_revocations(folder))) == is_copy
