@@ -16,15 +16,10 @@ import typer
 from typer._click.exceptions import UsageError
 
 from tallystick.cli.extras import PLYVEL_INSTALL_HINT, MissingLibrary
-from tallystick.cli.operator_support.output import (
-    EXIT_FAILED,
-    FAILED,
-    CommandError,
-    format_error,
-)
+from tallystick.cli.operator_support.output import EXIT_FAILED, FAILED, CommandError
 from tallystick.cli.wallet_support.output import WALLET_COMMAND, exit_after_sending, report_errors
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, format_error
 from tallystick.common.terminal_output import safe_output
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.errors import BadFile, OutcomeUnknown, WalletError

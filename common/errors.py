@@ -5,6 +5,7 @@ bug. Invariant checks stay enabled in production and halt the node before it sig
 input raises `network.wire.errors.Refused`, which carries a reason code.
 """
 
+import errno
 from typing import NoReturn, TypeVar
 
 T = TypeVar("T")
@@ -41,3 +42,14 @@ def require_present(value: T | None, message: str, **facts: object) -> T:
     if value is None:
         raise InvariantError(message, **facts)
     return value
+
+
+def format_error(error: BaseException, folder: object = None) -> str:
+    """Format an exception for the user. An `OSError` is shown as "file: reason", without its error
+    number. A failed write names no file, so for a full disk `folder` is shown instead.
+    """
+    if isinstance(error, OSError) and error.strerror:
+        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+        if path := error.filename or (is_full and folder):
+            return f"{path}: {error.strerror}"
+    return str(error)

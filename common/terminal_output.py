@@ -96,6 +96,13 @@ def safe_output() -> Iterator[SafeStream]:
             stream.redirect_to_null_if_failed()
 
 
+def print_warning(message: str) -> None:
+    """Write a warning for the operator to standard error, unless that was closed at start."""
+    if sys.stderr:
+        sys.stderr.write(f"warning: {message}\n")
+        sys.stderr.flush()
+
+
 def _reserve_standard_fds() -> None:
     """Open the null device on closed standard descriptors, which a socket could otherwise get."""
     for fd in range(3):

@@ -10,11 +10,12 @@ import typer
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.bank_payee import resolve_creditor
 from tallystick.cli.wallet_support.options import AccountArgument, Amount, Asset, Holder, Json
-from tallystick.cli.wallet_support.output import format_timestamp, show_json, show_pairs, show_table
+from tallystick.cli.wallet_support.output import show_json, show_pairs, show_table
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent

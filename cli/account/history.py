@@ -16,17 +16,12 @@ import typer
 
 from tallystick.cli.wallet_support.instruction_output import format_leg
 from tallystick.cli.wallet_support.options import AccountArgument, Force, Holder, Json
-from tallystick.cli.wallet_support.output import (
-    escape_controls,
-    format_timestamp,
-    show_json,
-    show_result,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import show_json, show_result, show_table
 from tallystick.common.atomic_files import write_output
 from tallystick.network.proofs.statement_file import ProvenStatement, statement_to_bytes
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.marker_transactions import parse_rejection_code
 from tallystick.wallet.errors import NotAccepted, NotFound
 from tallystick.wallet.history.entries import OPEN_STATUSES, Entry, Statement

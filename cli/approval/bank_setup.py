@@ -5,11 +5,12 @@ from typing import Final
 
 import typer
 
-from tallystick.cli.wallet_support.output import escape_controls, show_json
+from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.atomic_files import check_writable
 from tallystick.deploy.founding.exchange import has_format
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.errors import BadFile
 
 NEXT_STEP: Final = "put the file back, for `tallystick bank setup` or a waiting `network move`"

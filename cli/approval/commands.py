@@ -12,7 +12,6 @@ from typing import Annotated, Any
 import typer
 
 from tallystick.cli.approval import bank_setup, listed
-from tallystick.cli.change.commands import describe_transaction_change
 from tallystick.cli.change.replay import (
     DEFAULT_REPLAY_DAYS,
     Days,
@@ -37,13 +36,7 @@ from tallystick.cli.wallet_support.options import (
     Timeout,
 )
 from tallystick.cli.wallet_support.outcome_output import build_payment_document
-from tallystick.cli.wallet_support.output import (
-    escape_controls,
-    format_timestamp,
-    show_json,
-    show_pairs,
-    show_result,
-)
+from tallystick.cli.wallet_support.output import show_json, show_pairs, show_result
 from tallystick.cli.wallet_support.quorum_check import ForceChange, check_quorum
 from tallystick.cli.wallet_support.submission import send_and_report
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
@@ -71,8 +64,10 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approval_terms import read_paid_request
 from tallystick.wallet.core.approvals import Approval
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.signed_transaction import encode_signed
+from tallystick.wallet.core.transaction_description import describe_transaction_change
 from tallystick.wallet.errors import BadFile, NotSent
 from tallystick.wallet.submission.attached_credential import attach_payee_credential
 from tallystick.wallet.submission.retry import Wait

@@ -24,10 +24,8 @@ from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
     Finished,
     confirm_or_exit,
-    escape_controls,
     exit_code_for_error,
     exit_with_error,
-    format_timestamp,
     is_interactive,
     show_json,
     show_pairs,
@@ -39,6 +37,7 @@ from tallystick.network.proofs.payment_events import own_legs
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approval_terms import format_totals
 from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import DecisionUnknown, NotFound, WalletError
 from tallystick.wallet.history.approval_messages import summarize_message

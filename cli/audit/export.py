@@ -12,9 +12,9 @@ import typer
 
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.options import load_node_settings
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, format_error
 from tallystick.node.maintenance.export.exporter import Exporter
 from tallystick.node.maintenance.export.manifest import Manifest
 from tallystick.node.maintenance.export.mismatch import Mismatch

@@ -14,8 +14,8 @@ from tempfile import TemporaryDirectory, gettempdir
 import typer
 
 from tallystick.cli.ledger.progress_output import FINDINGS_SHOWN_MAX, ProgressDisplay
-from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.common.errors import OperationalError
+from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.common.errors import OperationalError, format_error
 from tallystick.common.install_hint import pip_install_command
 from tallystick.network.wire.genesis import GENESIS, Genesis
 from tallystick.network.wire.keys import verify_vote

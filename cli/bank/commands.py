@@ -10,16 +10,13 @@ from tallystick.cli.bank.output import BankName, build_bank_document, show_bank,
 from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import Asset, Json, Reader
-from tallystick.cli.wallet_support.output import (
-    escape_controls,
-    show_json,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import show_json, show_table
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.network.wire.party_descriptor import PartyDescriptor
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import describe_bank_change
 from tallystick.wallet.core.change_description import NameFormatter
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.transport.descriptor_file import read_bank_descriptor

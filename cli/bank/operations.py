@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.cli.systemd.commands import Print, install_units, require_root
-from tallystick.cli.wallet_support.output import escape_controls
+from tallystick.wallet.core.display_text import escape_controls
 
 if TYPE_CHECKING:
     from tallystick.deploy.bank.settings import InstanceSettings
@@ -54,7 +55,8 @@ def run(
         os.environ.setdefault(DRAIN_DELAY_VARIABLE, str(DRAIN_DELAY_S))
     if selected is None or selected.node:
         configure_logging("bank", "warning")  # the default would write to standard output
-        prepare_observer(folder, _report, with_node=with_node)
+        with ProgressDisplay(quiet=False) as display:
+            prepare_observer(folder, _report, display, with_node=with_node)
     runner = BankRunner(folder, _report, with_node=with_node, instance=selected)
 
     async def supervise() -> None:

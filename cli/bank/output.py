@@ -4,8 +4,9 @@ from typing import Annotated, Any
 
 import typer
 
-from tallystick.cli.wallet_support.output import format_timestamp, show_pairs
+from tallystick.cli.wallet_support.output import show_pairs
 from tallystick.wallet.core.bank_changes import BankStanding, describe_root_keys
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.endorser_description import describe_endorser_change
 
 BankName = Annotated[str, typer.Argument(metavar="BANK", help="The bank's name or id.")]

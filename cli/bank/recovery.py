@@ -10,10 +10,11 @@ from tallystick.cli.bank.output import BankName, build_bank_document, show_bank
 from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.command_groups import command_group
 from tallystick.cli.wallet_support.options import Json, Reader
-from tallystick.cli.wallet_support.output import format_timestamp, show_json
+from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import BankStanding
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import Denied
 

@@ -8,13 +8,13 @@ from typing import Annotated, Final
 import typer
 
 from tallystick.cli.change.commands import confirm_signing
-from tallystick.cli.founding.options import PasswordFile, exit_on_error
+from tallystick.cli.founding.options import PasswordFile, ask_password, exit_on_error
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import FAILED, INCOMPLETE, CommandError, print_result
-from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.deploy.bank.monitoring_setup import share_rules
 from tallystick.deploy.bank.setup_run import Plan, SetupRun, Signing, open_setup
+from tallystick.wallet.core.display_text import escape_controls
 
 EXIT_WAITING: Final = 3
 
@@ -66,7 +66,7 @@ def set_up_bank(
         typer.echo(escape_controls(line), err=as_json)
 
     async def run() -> str:
-        async with open_setup(file, password_file, report) as setup:
+        async with open_setup(file, password_file, report, ask_password) as setup:
             if not dry_run:
                 await share_rules(setup.context)
             plan = await setup.plan(reappoint=reappoint)

@@ -12,16 +12,10 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import Json, VoteKey
-from tallystick.cli.operator_support.output import (
-    INCOMPLETE,
-    CommandError,
-    fail,
-    format_error,
-    print_result,
-)
+from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
 from tallystick.common.address import format_url_host
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, format_error
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire import bounds
 from tallystick.network.wire.bank_directory import Banks
@@ -278,7 +272,7 @@ def run_local_network(
     banks. The data is kept between runs. Use this command only for development, because it stores
     every key in one folder.
     """
-    from tallystick.deploy.local_network import foreground as local_network
+    from tallystick.deploy.local_network import foreground
     from tallystick.deploy.local_network.network_init import SETUP_MARKER, NetworkPlan
 
     if not (folder / "genesis.json").exists():
@@ -287,12 +281,12 @@ def run_local_network(
         _create_network(plan, force=False, latest_level=False)
         (folder / SETUP_MARKER).touch()
     try:
-        with local_network.run_validators(folder) as runner:
+        with foreground.run_validators(folder) as runner:
             if operators and not runner.is_confidential:
                 fail(f"the network in {folder} is not confidential; specify a new DIR")
-            local_network.finish_setup(runner)
-            books_urls = local_network.start_books_if_installed(runner)
-            stop_requested = local_network.catch_stop_signals()
+            foreground.finish_setup(runner)
+            books_urls = foreground.start_books_if_installed(runner)
+            stop_requested = foreground.catch_stop_signals()
             _print_running_network(runner, books_urls, as_json)
             stop_requested.wait()
     except (OSError, OperationalError, WalletError) as error:

@@ -6,7 +6,6 @@ The file format is defined in docs/guides/aml-controls.md and `wallet.core.chang
 """
 
 import sys
-from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
@@ -21,23 +20,16 @@ from tallystick.cli.change.replay import (
     format_replay_lines,
 )
 from tallystick.cli.wallet_support.outcome_output import show_rejection_cause
-from tallystick.cli.wallet_support.output import EXIT_REJECTED, escape_controls, show_json
+from tallystick.cli.wallet_support.output import EXIT_REJECTED, show_json
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.network.proofs.governance_records import COMPLIANCE, GOVERNOR
 from tallystick.network.wire import transactions as kinds
-from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.network.wire.transactions import Transaction
 from tallystick.wallet._api.governance import PlannedChange
 from tallystick.wallet.client import Wallet
-from tallystick.wallet.core.bank_changes import describe_bank_change
-from tallystick.wallet.core.change_description import NameFormatter, describe_change
-from tallystick.wallet.core.control_description import ControlTransaction, describe_control
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Outcome, Rejected
-from tallystick.wallet.core.queue_description import describe_queue_change
-from tallystick.wallet.core.tx_builder import Terms
-from tallystick.wallet.core.validator_changes import describe_validator_change
 from tallystick.wallet.errors import BadFile, Denied, WalletError
 
 
@@ -195,21 +187,3 @@ def confirm_signing() -> None:
     if not typer.confirm("Sign and send this?", err=True):
         typer.echo("Nothing was signed or sent.", err=True)
         raise typer.Exit(1)
-
-
-def describe_transaction_change(
-    transaction: Transaction, terms: Terms, genesis: Genesis
-) -> Iterator[str]:
-    """Yield sentences that describe a governance change or a control. Yield nothing for other
-    transaction types.
-    """
-    if isinstance(transaction, kinds.Change | kinds.ChangePolicy):
-        yield from describe_change(transaction, terms, NameFormatter(genesis))
-    elif isinstance(transaction, kinds.ChangeBank | kinds.ChangeAsset):
-        yield from describe_bank_change(transaction, terms, NameFormatter(genesis))
-    elif isinstance(transaction, kinds.ChangeMembers | kinds.ActivateSpare | kinds.LiftEpochLimit):
-        yield from describe_validator_change(transaction, NameFormatter(genesis))
-    elif isinstance(transaction, ControlTransaction):
-        yield from describe_control(transaction, terms)
-    elif isinstance(transaction, kinds.ManageQueue | kinds.SetCalendar | kinds.ExtendDay):
-        yield from describe_queue_change(transaction)

@@ -1,20 +1,24 @@
 """The `tallystick compliance` commands, which set up one bank's controls and check them."""
 
 import asyncio
+from collections.abc import Iterable
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from tallystick.cli.change.commands import confirm_signing
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.fraud.commands import check_model_library
-from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config
+from tallystick.cli.fraud.support import Config
 from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.cli.wallet_support.options import Holder
-from tallystick.common.errors import OperationalError
-from tallystick.deploy.compliance.setup_options import SetupOptions, parse_pairs
+from tallystick.common.errors import OperationalError, format_error
+from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG
+from tallystick.deploy.compliance.setup_options import SetupOptions
 from tallystick.network.wire.errors import Refused
 from tallystick.wallet.errors import WalletError
 
@@ -121,20 +125,26 @@ def init(
     try:
         options = SetupOptions(
             config=config,
-            wallet=bank,
-            officers=parse_pairs("--officer", officers),
-            lists=parse_pairs("--list", lists),
+            network=bank.network,
+            own_token=bank.token_file or bank.folder / "tokens" / f"{bank.name}.jwt",
+            officers=_parse_pairs("--officer", officers),
+            lists=_parse_pairs("--list", lists),
             embargoes=embargoes or [],
-            thresholds=parse_pairs("--threshold", thresholds),
+            thresholds=_parse_pairs("--threshold", thresholds),
             books=books,
             service_token=service_token,
             attester_key=attester_key,
             listen=listen,
             if_missing=if_missing.value if if_missing else "",
             train_model=not no_model,
-            is_confirmed=yes,
         )
-        commands = BankSetup(options, report).run()
+        commands = BankSetup(
+            options,
+            open_wallet=partial(bank.create_wallet, key=True),
+            report=report,
+            notify=partial(typer.echo, err=True),
+            confirm=None if yes else confirm_signing,
+        ).run()
     except WalletError as error:
         message = f"{error.message.rstrip('.')}."
         fail(f"{message} {error.hint}" if error.hint else message)
@@ -183,3 +193,16 @@ def check(
     is_protected = all(finding.severity is not Verdict.ERROR for finding in findings)
     print_result(as_json, {"protected": is_protected, "findings": documents}, *lines)
     raise typer.Exit(0 if is_protected else 1)
+
+
+def _parse_pairs(option: str, values: Iterable[str] | None) -> dict[str, str]:
+    """Parse the NAME=VALUE values of a repeatable option."""
+    pairs: dict[str, str] = {}
+    for text in values or ():
+        name, _, value = (part.strip() for part in text.partition("="))
+        if not name or not value:
+            raise OperationalError(f"{option} {text!r}: expected a name, = and a value")
+        if name in pairs:
+            raise OperationalError(f"{option}: {name!r} is given twice")
+        pairs[name] = value
+    return pairs

@@ -19,7 +19,6 @@ from tallystick.cli.wallet_support.option_groups import Group
 from tallystick.cli.wallet_support.options import Amount, Asset, Json
 from tallystick.cli.wallet_support.output import show_json
 from tallystick.cli.wallet_support.submission import Sender, Sending
-from tallystick.cli.wallet_support.wallet_factory import read_secret
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.wallet.argument_checks import convert_refusals
@@ -28,6 +27,7 @@ from tallystick.wallet.core import control_builder
 from tallystick.wallet.core.control_builder import parse_hash
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.errors import BadFile, NotFound
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 app = top_level_group("controls")
 
@@ -354,7 +354,7 @@ def new_key(
 
 def _read_customer_key(file: Path) -> bytes:
     try:
-        key = bytes.fromhex(read_secret(file))
+        key = bytes.fromhex(read_secret_text(file))
     except ValueError:
         key = b""
     if len(key) != control_builder.CUSTOMER_KEY_BYTES:

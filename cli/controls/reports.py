@@ -9,12 +9,7 @@ import msgspec
 import typer
 
 from tallystick.cli.wallet_support.options import Force, Json, Reader
-from tallystick.cli.wallet_support.output import (
-    format_timestamp,
-    show_json,
-    show_result,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import show_json, show_result, show_table
 from tallystick.common.atomic_files import write_output
 from tallystick.contracts.aml.explanations import explain_control_finding, format_restrictions
 from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD, Restriction
@@ -25,6 +20,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.avoidable_rules import build_replacement_file, find_avoidable_rules
 from tallystick.wallet.core.change_description import format_grouped_amount, format_limit_row
 from tallystick.wallet.core.control_description import format_grounds
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Interim
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied

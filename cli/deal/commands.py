@@ -18,8 +18,6 @@ from tallystick.cli.wallet_support.output import (
     EXIT_REJECTED,
     Finished,
     confirm_or_exit,
-    escape_controls,
-    format_timestamp,
     is_interactive,
     show_json,
     show_pairs,
@@ -33,6 +31,7 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.deal import Deal, LegTerms
 from tallystick.wallet.core.deal_status import DealStatus
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent, WalletError

@@ -9,11 +9,7 @@ import typer
 
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import DEFAULT_GENESIS_FILE, GenesisFile, Json
-from tallystick.cli.wallet_support.output import (
-    escape_controls,
-    exit_with_error,
-    show_json,
-)
+from tallystick.cli.wallet_support.output import exit_with_error, show_json
 from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
 from tallystick.network.proofs.equivocation import Kind
@@ -24,6 +20,7 @@ from tallystick.network.proofs.equivocation_file import (
 )
 from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
 from tallystick.network.wire.errors import Refused
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.errors import Untrusted
 
 app = top_level_group("evidence")

@@ -7,16 +7,23 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tallystick.cli.founding.options import Exchange, Folder, PasswordFile, exit_on_error
+from tallystick.cli.founding.options import (
+    Exchange,
+    Folder,
+    PasswordFile,
+    ask_password,
+    exit_on_error,
+)
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import INCOMPLETE, CommandError, fail, print_result
-from tallystick.cli.wallet_support.output import escape_controls, is_interactive
+from tallystick.cli.wallet_support.output import is_interactive
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.deploy.founding.exchange import NETWORK_FILE, find_files_by_format, publish_document
 from tallystick.network.wire.genesis import EngineName, Parameters, genesis_to_json
 from tallystick.network.wire.party_descriptor import format_fingerprint, is_same_fingerprint
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.transport.network_file import load_genesis
 
 if TYPE_CHECKING:
@@ -196,7 +203,7 @@ def countersign(
     from tallystick.deploy.founding.summary import build_founding_document, describe_founding
 
     with exit_on_error():
-        party = PartyFolder.load(folder, password_file)
+        party = PartyFolder.load(folder, password_file, ask_password)
         founding = _assemble_for_party(exchange, party)
         must_confirm = not (fingerprint or yes)
         if must_confirm or not as_json:
@@ -292,7 +299,7 @@ def launch(
 
     limit_logging_to_errors()
     with exit_on_error(INCOMPLETE):
-        party = PartyFolder.load(folder, password_file)
+        party = PartyFolder.load(folder, password_file, ask_password)
         founding = _ensure_founder_config(party, exchange)
         if founding is not None and (start_only or from_snapshot):
             raise OperationalError("--start-only and --from-snapshot are not for founders")

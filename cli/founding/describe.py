@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from msgspec.structs import replace
 
-from tallystick.cli.founding.options import Folder, exit_on_error
+from tallystick.cli.founding.options import Folder, ask_password, exit_on_error
 from tallystick.cli.operator_support.options import Json, VoteKey
 from tallystick.cli.operator_support.output import print_result
 from tallystick.common.atomic_files import check_writable
@@ -124,7 +124,7 @@ def describe(
         working_directory=str(Path.cwd()),
         vote_key_uri=vote_key,
     )
-    party = PartyFolder(folder.resolve(), name, settings, password_file)
+    party = PartyFolder(folder.resolve(), name, settings, password_file, ask_password)
     with exit_on_error():
         basis = _read_charter_or_network(source, name, bank_id, node_id, via)
         exchange = source if source.is_dir() else source.parent

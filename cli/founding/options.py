@@ -7,8 +7,9 @@ from typing import Annotated
 
 import typer
 
-from tallystick.cli.operator_support.output import FAILED, CommandError, format_error
-from tallystick.common.errors import OperationalError
+from tallystick.cli.operator_support.output import FAILED, CommandError
+from tallystick.cli.wallet_support.wallet_factory import read_password
+from tallystick.common.errors import OperationalError, format_error
 from tallystick.server.config import ConfigError
 from tallystick.wallet.errors import WalletError
 
@@ -35,3 +36,8 @@ def exit_on_error(code: str = FAILED) -> Iterator[None]:
         raise CommandError(code, *error.errors) from None
     except (OSError, OperationalError) as error:
         raise CommandError(code, format_error(error)) from None
+
+
+def ask_password(prompt: str) -> str:
+    """Ask the operator for the password or PIN of one of the party's keys."""
+    return read_password(None, prompt=prompt)

@@ -12,18 +12,15 @@ import typer
 from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.extras import MissingLibrary
 from tallystick.cli.fraud import history_options as files
-from tallystick.cli.fraud.support import (
-    DEFAULT_CONFIG,
-    Config,
-    Keystore,
-    PasswordFile,
-    format_config_option,
-    load_signer,
-    share_directories,
-)
+from tallystick.cli.fraud.support import Config, Keystore, PasswordFile, load_signer
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_line, print_result, print_text
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.compliance.fraud_folder import (
+    DEFAULT_CONFIG,
+    format_config_option,
+    share_directories,
+)
 from tallystick.services.books.compliance.fraud_alerts.queries import (
     UNRESPONSIVE_AFTER_MS,
     read_last_health_report,

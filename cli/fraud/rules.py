@@ -10,18 +10,12 @@ import typer
 
 from tallystick.cli.command_groups import command_group
 from tallystick.cli.fraud import history_options as fraud_history
-from tallystick.cli.fraud.support import (
-    DEFAULT_CONFIG,
-    Config,
-    Keystore,
-    PasswordFile,
-    load_signer,
-    share_directories,
-)
+from tallystick.cli.fraud.support import Config, Keystore, PasswordFile, load_signer
 from tallystick.cli.operator_support.options import Json
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG, share_directories
 from tallystick.services.fraud.config import FraudConfig, load_config
 from tallystick.services.fraud.monitoring import backtest_report as report
 from tallystick.services.fraud.monitoring.backtest import Backtest

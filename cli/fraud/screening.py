@@ -12,11 +12,12 @@ import typer
 
 from tallystick.cli.command_groups import command_group
 from tallystick.cli.fraud.blocked_amounts import blocked_amount_to_json, format_next_steps
-from tallystick.cli.fraud.support import DEFAULT_CONFIG, Config, read_opened_accounts
+from tallystick.cli.fraud.support import Config
 from tallystick.cli.operator_support.options import Json
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.clock import unix_ms
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, format_error
+from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG, read_opened_accounts
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.compliance.cases.blocked_amount_queries import (
     BlockedAmount,

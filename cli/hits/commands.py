@@ -12,9 +12,7 @@ from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import Holder, Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
-    escape_controls,
     exit_with_error,
-    format_timestamp,
     show_json,
     show_pairs,
     show_result,
@@ -25,6 +23,7 @@ from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.text_checks import plain
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.screening_statements import compute_change_id
 from tallystick.wallet.errors import BadFile, DecisionUnknown, NotFound, WalletError
 from tallystick.wallet.history.screening_hits import HitState, ScreeningHit, StoppedPayment

@@ -16,11 +16,12 @@ from tallystick.cli.wallet_support.options import (
     ReviewDays,
     Timeout,
 )
-from tallystick.cli.wallet_support.output import format_timestamp, show_json, show_pairs
+from tallystick.cli.wallet_support.output import show_json, show_pairs
 from tallystick.cli.wallet_support.submission import Sending, send_and_report
 from tallystick.cli.wallet_support.text_arguments import read_text_or_file
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.authorization import Authorization
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 
 AuthorizationArgument = Annotated[

@@ -14,12 +14,12 @@ from tallystick.cli.wallet_support.output import (
     EXIT_REJECTED,
     EXIT_USAGE,
     convert_os_error,
-    escape_controls,
     show_json,
 )
 from tallystick.common.install_hint import pip_install_command
 from tallystick.network.iso20022.errors import Unreadable
 from tallystick.network.iso20022.messages import NAMESPACE, Message, iter_messages
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.errors import BadFile
 
 if TYPE_CHECKING:

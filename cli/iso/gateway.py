@@ -18,10 +18,11 @@ from tallystick.cli.operator_support.output import (
     print_text,
 )
 from tallystick.cli.wallet_support.options import PasswordFile
-from tallystick.cli.wallet_support.output import escape_controls, report_errors
+from tallystick.cli.wallet_support.output import report_errors
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.wallet.core.display_text import escape_controls
 
 if TYPE_CHECKING:
     from tallystick.services.iso.commands import GatewayAdmin

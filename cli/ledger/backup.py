@@ -1,6 +1,6 @@
 """Implements `tallystick ledger backup` and `tallystick ledger restore`."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -11,26 +11,23 @@ import typer
 
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.options import load_node_settings
-from tallystick.cli.operator_support.output import fail, format_error, print_result
-from tallystick.common.errors import OperationalError
-from tallystick.deploy.credentials.token_files import warn_before_expiry
+from tallystick.cli.operator_support.output import fail, print_result
+from tallystick.common.errors import format_error
+from tallystick.deploy.validator.ledger_backup import write_backup
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.signing_history import find_own_vote_height
-from tallystick.node.maintenance.backup.manifest import Manifest
 from tallystick.node.maintenance.backup.restore import RestoreResult, restore_backup
 from tallystick.node.maintenance.backup.retention import BackupSeries
 from tallystick.node.maintenance.backup.writer import BackupWriter
-from tallystick.node.maintenance.backup_segments import BACKED_UP, SEGMENT_BYTES
 from tallystick.node.maintenance.ledger_source import (
     load_keys,
     load_node_keys,
     open_node_ledger,
     read_guard_record,
 )
-from tallystick.node.maintenance.node_client import NodeClient
 from tallystick.node.maintenance.verify.findings import Depth
 from tallystick.node.preflight import load_genesis
 
@@ -102,33 +99,6 @@ def back_up_ledger(
         f"  {encryption_note}",
         "  it contains no keys, double-sign guard or votes; check it with `tallystick ledger verify`",
     )
-
-
-def write_backup(
-    settings: NodeConfig, open_writer: Callable[[], BackupWriter], token: Path | None
-) -> Manifest:
-    """Copy the rows from the running node if there is a token, or else from its data directory."""
-    if token is not None:
-        if settings.role == "observer":
-            raise OperationalError(
-                "an observer node cannot be backed up while it is running: stop the observer, "
-                "then run this command without --token"
-            )
-        try:
-            access_token = token.read_text().strip()
-        except OSError as error:
-            raise OperationalError(f"{token}: {error.strerror}") from None
-        warn_before_expiry(token, access_token)
-        client = NodeClient.from_settings(settings, access_token)
-        writer = open_writer()
-        for rows in client.stream_backup_rows():
-            writer.add(rows)
-        return writer.finish()
-    with open_node_ledger(settings, read_only=True) as store:
-        writer = open_writer()
-        for rows in store.export(BACKED_UP, SEGMENT_BYTES):
-            writer.add(rows)
-        return writer.finish()
 
 
 def restore_ledger(

@@ -2,6 +2,7 @@
 
 import sys
 import time
+from typing import Self
 
 import typer
 
@@ -35,9 +36,15 @@ class ProgressDisplay:
         total_suffix = f" of {total:,}" if total else ""
         typer.echo(f"\r\x1b[K  {stage}: {done:,}{total_suffix}, {speed:,.0f}/s", nl=False, err=True)
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.finish()
+
     def finish(self) -> float:
         """Clear the progress line and return the elapsed time in seconds."""
-        if not self._quiet:
+        if self._stage and not self._quiet:
             typer.echo("\r\x1b[K", nl=False, err=True)
         return time.monotonic() - self.started_at
 

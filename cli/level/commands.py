@@ -16,25 +16,14 @@ from tallystick.cli.level.outdated_clients import (
     describe_clients,
     warn_of_outdated_clients,
 )
-from tallystick.cli.level.upgrade import (
-    ValidatorsNotReady,
-    collect_latest_readiness,
-    describe_unready_validators,
-    get_validator_names,
-    read_readiness_files,
-    send_upgrade,
-    upgrade_to_latest,
-    write_readiness_file,
-)
+from tallystick.cli.level.upgrade import send_upgrade, upgrade_to_latest
 from tallystick.cli.wallet_support.options import Force, Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_OK,
     EXIT_REJECTED,
     EXIT_UNREACHABLE,
     Finished,
-    escape_controls,
     exit_with_error,
-    format_timestamp,
     show_json,
     show_result,
     show_table,
@@ -43,8 +32,17 @@ from tallystick.cli.wallet_support.submission import Sending
 from tallystick.common.atomic_files import check_writable
 from tallystick.network.wire.client_level import CLIENT_LEVEL
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES, Readiness
+from tallystick.wallet.protocol_upgrade import (
+    ValidatorsNotReady,
+    collect_latest_readiness,
+    describe_unready_validators,
+    get_validator_names,
+    read_readiness_files,
+    write_readiness_file,
+)
 from tallystick.wallet.reads.protocol_level import NetworkLevel, NodeLevel
 
 app = command_group("Show and upgrade the network's protocol level.")

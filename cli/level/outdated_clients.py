@@ -5,10 +5,10 @@ from typing import Any
 
 import typer
 
-from tallystick.cli.wallet_support.output import escape_controls, format_timestamp
 from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.wire.genesis import Genesis
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.reads.outdated_clients import OutdatedClients
 
 

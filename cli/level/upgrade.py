@@ -1,12 +1,10 @@
-"""Collects readiness signatures and sends protocol upgrades, for any number of levels.
+"""Sends protocol upgrades and prints their outcomes, for any number of levels.
 
 `commands` defines the options, and `upgrade_approvals` the file that a governor with several keys
 signs.
 """
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +15,7 @@ from tallystick.cli.level.outdated_clients import (
     warn_of_outdated_clients,
 )
 from tallystick.cli.level.upgrade_approvals import encode_approvals, get_target_level
-from tallystick.cli.wallet_support.approval_option import build_approval, report_approval_file
+from tallystick.cli.wallet_support.approval_option import report_approval_file
 from tallystick.cli.wallet_support.outcome_output import (
     build_outcome_document,
     exit_code_for_outcome,
@@ -35,34 +33,28 @@ from tallystick.common.atomic_files import write_output
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet._api.governance import CONTROLS_LEVEL
-from tallystick.wallet.argument_checks import convert_refusals, parse_or_generate_id
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval, build_signed_transaction
 from tallystick.wallet.core.outcomes import Outcome, is_final
 from tallystick.wallet.core.signed_transaction import Signed
-from tallystick.wallet.core.tx_builder import build_protocol_upgrade
 from tallystick.wallet.core.upgrade_readiness import (
-    FILE_BYTES_MAX,
-    LEVEL_FEATURES,
     REPLACE_SEED_COMMAND,
     SEEDS_LEVEL,
     Readiness,
     ReadyAnswer,
-    decode_readiness_file,
-    encode_readiness_file,
-    to_readiness_responses,
 )
-from tallystick.wallet.errors import BadFile, NotAccepted, NotSent, WalletError
+from tallystick.wallet.errors import BadFile, NotAccepted, WalletError
+from tallystick.wallet.protocol_upgrade import (
+    ValidatorsNotReady,
+    build_not_ready_error,
+    build_upgrade_approvals,
+    collect_latest_readiness,
+    derive_upgrade_id,
+    fetch_level_range,
+    get_validator_names,
+)
 from tallystick.wallet.reads.protocol_level import wait_for_lagging_nodes
-from tallystick.wallet.tabular.text_encoding import to_utf8
-from tallystick.wallet.transport.network_file import read_size_limited_file
-
-
-class ValidatorsNotReady(WalletError):
-    """Raised when too few validators have confirmed that they support the target protocol level of
-    an upgrade.
-    """
 
 
 async def send_upgrade(
@@ -75,7 +67,7 @@ async def send_upgrade(
     """Collect readiness signatures for `level`, send the upgrade and return its outcome."""
     readiness = await wallet.collect_readiness(level, signatures)
     if not readiness.enough:
-        raise _not_ready_error(readiness, get_validator_names(wallet))
+        raise build_not_ready_error(readiness, get_validator_names(wallet))
     pending_file = PendingUpgradeFile(level, wallet.digester)
     try:
         outcome = await wallet.raise_level(
@@ -113,15 +105,6 @@ async def _report_avoidable_rules(wallet: Wallet) -> None:
     typer.echo(text, nl=False, err=True)
 
 
-async def collect_latest_readiness(
-    wallet: Wallet, signatures: Sequence[ReadyAnswer] = ()
-) -> list[Readiness]:
-    """Return the validators' readiness for each level that the network has not reached."""
-    current, latest = await _fetch_level_range(wallet)
-    levels = range(current + 1, latest + 1)
-    return await asyncio.gather(*(wallet.collect_readiness(level, signatures) for level in levels))
-
-
 async def upgrade_to_latest(
     wallet: Wallet, signatures: Sequence[ReadyAnswer], sender: Sender
 ) -> int:
@@ -130,7 +113,7 @@ async def upgrade_to_latest(
 
     Stops at the first upgrade that does not settle. With `--approvals`, sends nothing.
     """
-    current_level, latest_level = await _fetch_level_range(wallet)
+    current_level, latest_level = await fetch_level_range(wallet)
     if current_level < latest_level:
         await warn_of_outdated_clients(wallet, latest_level)
     if current_level < latest_level and sender.wallet_options.approvals is not None:
@@ -148,7 +131,7 @@ async def upgrade_to_latest(
             return EXIT_OK
 
     async def send_level(level: int) -> Outcome:
-        id_ = _derive_upgrade_id(sender.id, level)
+        id_ = derive_upgrade_id(sender.id, level)
         return await send_upgrade(wallet, level, signatures, id_, sender.timeout_s)
 
     if current_level == latest_level and not sender.json:
@@ -170,7 +153,7 @@ async def send_approved_upgrades(
     transactions = {
         get_target_level(upgrade): build_signed_transaction(upgrade) for upgrade in upgrades
     }
-    current_level, _ = await _fetch_level_range(wallet)
+    current_level, _ = await fetch_level_range(wallet)
     target_level = max(transactions)
     if current_level + 1 < min(transactions):
         raise BadFile(
@@ -227,28 +210,6 @@ async def _send_upgrades_in_order(
     return exit_code
 
 
-async def build_upgrade_approvals(
-    wallet: Wallet, levels: Sequence[Readiness], id_: str
-) -> list[Approval]:
-    """Return the unsigned upgrades to `levels` from the wallet's account. Raises
-    `ValidatorsNotReady` if too few validators are ready for one of them.
-    """
-    upgrades = []
-    for readiness in levels:
-        if not readiness.enough:
-            raise _not_ready_error(readiness, get_validator_names(wallet))
-        with convert_refusals():
-            transaction = build_protocol_upgrade(
-                wallet.terms,
-                account=wallet.account,
-                ready=readiness,
-                id=parse_or_generate_id(_derive_upgrade_id(id_, readiness.level)),
-                now_ms=wallet.now_ms(),
-            )
-        upgrades.append(await build_approval(wallet, transaction))
-    return upgrades
-
-
 async def _write_upgrade_approvals(
     wallet: Wallet, levels: Sequence[Readiness], sender: Sender, file: Path
 ) -> None:
@@ -258,22 +219,6 @@ async def _write_upgrade_approvals(
         exit_with_error(error, sender.json, EXIT_REJECTED)
     write_output(file, encode_approvals(upgrades), private=True, replace=False)
     report_approval_file(file, upgrades[0], sender.json)
-
-
-def _derive_upgrade_id(id_: str, level: int) -> str:
-    """Return the id of one level's upgrade. Deriving it keeps reruns with --id idempotent."""
-    return sha256(f"{id_}/level-{level}".encode()).hexdigest()
-
-
-async def _fetch_level_range(wallet: Wallet) -> tuple[int, int]:
-    """Return the network's current protocol level and the latest one, which is the highest that
-    this release or any node supports.
-    """
-    network = await wallet.level()
-    errors = [node.error for node in network.nodes if node.error is not None]
-    if len(errors) == len(network.nodes):
-        raise errors[0]
-    return network.level, max(network.level, network.newest, *LEVEL_FEATURES)
 
 
 class PendingUpgradeFile:
@@ -307,56 +252,3 @@ class PendingUpgradeFile:
         """Delete the file. Call this once the outcome is known."""
         if self._file is not None:
             self._file.unlink(missing_ok=True)
-
-
-def write_readiness_file(file: Path, levels: Sequence[Readiness], *, replace: bool) -> None:
-    """Save the verified signatures for all `levels` in one file. The file holds no secret."""
-    answers = [answer for readiness in levels for answer in to_readiness_responses(readiness)]
-    write_output(file, encode_readiness_file(answers), replace=replace)
-
-
-def read_readiness_files(paths: Sequence[Path] | None) -> tuple[ReadyAnswer, ...]:
-    """Return the unverified signatures in the given files, and in the folders' JSON files."""
-    signatures: list[ReadyAnswer] = []
-    for path in paths or ():
-        files = sorted(path.glob("[!.]*.json")) if path.is_dir() else [path]
-        if not files:
-            raise BadFile(f"{path} contains no readiness file (*.json)")
-        for file in files:
-            try:
-                signatures += decode_readiness_file(
-                    to_utf8(read_size_limited_file(file, FILE_BYTES_MAX))
-                )
-            except NotSent as error:
-                raise NotSent(error.reason, f"{file}: {error.detail}") from None
-    return tuple(signatures)
-
-
-def get_validator_names(wallet: Wallet) -> dict[int, str]:
-    """Return the validators' names by id, from the genesis document and the network file."""
-    network = wallet.network
-    names = {int(member.id): member.name for member in network.genesis.members}
-    return names | {
-        endpoint.node: endpoint.name for endpoint in network.endpoints if endpoint.node is not None
-    }
-
-
-def _not_ready_error(readiness: Readiness, names: dict[int, str]) -> ValidatorsNotReady:
-    message = (
-        f"only {len(readiness.ready)} of the required {readiness.wanted} validators are ready for "
-        f"level {readiness.level}, so this upgrade was not sent. Missing: "
-        f"{'; '.join(describe_unready_validators(readiness, names))}"
-    )
-    hint = (
-        "Run `tallystick network level show` to see each node's release. For another bank's node, "
-        "ask its operator for the file from `tallystick network level ready --latest --out FILE`, "
-        "and pass it with --ready."
-    )
-    return ValidatorsNotReady(message, hint=hint)
-
-
-def describe_unready_validators(readiness: Readiness, names: dict[int, str]) -> list[str]:
-    return [
-        f"{names.get(member, f'member {member}')}: {reason}"
-        for member, reason in readiness.missing.items()
-    ]

@@ -10,11 +10,12 @@ from typing import Final
 
 import msgspec
 
-from tallystick.cli.wallet_support.output import format_timestamp, show_json, show_pairs
+from tallystick.cli.wallet_support.output import show_json, show_pairs
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.transactions import RaiseLevel
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.tabular.text_encoding import to_utf8
 from tallystick.wallet.transport.network_file import read_size_limited_file

@@ -14,15 +14,12 @@ from typing import TYPE_CHECKING, Annotated, NoReturn
 import typer
 
 from tallystick.cli.command_groups import top_level_group
-from tallystick.cli.operator_support.node_request import (
-    exit_with_node_error,
-    query_node,
-    read_bearer_token,
-)
+from tallystick.cli.operator_support.node_request import exit_with_node_error, read_bearer_token
 from tallystick.cli.operator_support.options import Config, Json, VoteKey, load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.address import HostPort
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.validator.node_query import query_node
 from tallystick.node.config import NodeConfig
 from tallystick.node.storage.control_requests import send_control_request
 from tallystick.server.process.log_writer import LogOutput, detach_output

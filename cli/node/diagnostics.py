@@ -9,15 +9,12 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from tallystick.cli.operator_support.node_request import (
-    exit_with_node_error,
-    query_node,
-    read_bearer_token,
-)
+from tallystick.cli.operator_support.node_request import exit_with_node_error, read_bearer_token
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
+from tallystick.deploy.validator.node_query import query_node
 from tallystick.network.proofs.equivocation_file import evidence_from_document, evidence_to_bytes
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import NodeConfig

@@ -7,17 +7,10 @@ import os
 
 from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.output import fail, print_line
-from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
-from tallystick.common.time_units import DAY_MS
-from tallystick.node.composition import create_peer_connections
+from tallystick.deploy.validator.ledger_download import compute_retention_start_ms, download_ledger
 from tallystick.node.config import NodeConfig
-from tallystick.node.maintenance.join.procedure import JoinResult, join
-from tallystick.node.maintenance.ledger_source import load_node_keys, read_guard_record
-from tallystick.node.maintenance.peer_client import CatchUpClient
-from tallystick.node.maintenance.prune.archive import Archive
-from tallystick.node.preflight import load_genesis
-from tallystick.node.runtime.clock import WallClock
+from tallystick.node.maintenance.ledger_source import read_guard_record
 
 
 def join_from_snapshot(settings: NodeConfig, as_json: bool) -> None:
@@ -47,30 +40,3 @@ def join_from_snapshot(settings: NodeConfig, as_json: bool) -> None:
             f" state root {result.state_root.hex()}"
         )
         print_line(as_json, document, message)
-
-
-def compute_retention_start_ms(settings: NodeConfig) -> int:
-    """Return the block time since which a node that serves a books service needs transactions."""
-    return unix_ms() - max(1, settings.storage.keep_days) * DAY_MS
-
-
-async def download_ledger(
-    settings: NodeConfig, display: ProgressDisplay, has_signed: bool, since_ms: int | None = None
-) -> JoinResult | None:
-    """Create the node's ledger from the validators' snapshot. See `join_in_folder`."""
-    archive_dir = settings.storage.archive
-    keys = load_node_keys(settings)
-    peers = CatchUpClient(lambda: create_peer_connections(settings, WallClock()))
-    try:
-        return await join(
-            settings.data,
-            load_genesis(settings),
-            peers,
-            keys,
-            display,
-            signed=has_signed,
-            archive=None if archive_dir is None else Archive(archive_dir, keys),
-            complete_since_ms=since_ms,
-        )
-    finally:
-        await peers.close()

@@ -45,7 +45,7 @@ def replace_validator(
     """
     from tallystick.cli.ledger.progress_output import ProgressDisplay
     from tallystick.cli.node.activation import activate_spare
-    from tallystick.cli.node.join import download_ledger
+    from tallystick.deploy.validator.ledger_download import download_ledger
     from tallystick.node.maintenance.ledger_source import read_guard_record
     from tallystick.node.storage.folder_lock import is_folder_locked
     from tallystick.server.process.log_setup import configure_logging

@@ -8,9 +8,9 @@ import msgspec
 import typer
 
 from tallystick.cli.operator_support.options import Config, Json, VoteKey, load_node_settings
-from tallystick.cli.operator_support.output import fail, format_error, print_result
+from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import write_output
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, format_error
 from tallystick.deploy.onboarding.node_descriptors import (
     NO_JWKS,
     Card,

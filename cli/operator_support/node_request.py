@@ -1,7 +1,6 @@
 """Helpers for commands that send a request to the running node described by a node.toml."""
 
 import asyncio
-import json
 from collections.abc import Mapping
 from pathlib import Path
 from typing import NoReturn
@@ -9,8 +8,6 @@ from typing import NoReturn
 from tallystick.cli.operator_support.output import fail
 from tallystick.node.config import NodeConfig
 from tallystick.wallet.transport.app_token import AppToken
-
-STATUS_SECONDS_MAX = 5.0
 
 
 def read_bearer_token(path: Path) -> str:
@@ -36,21 +33,3 @@ def exit_with_node_error(settings: NodeConfig, response: Mapping[str, object]) -
             "run `tallystick network token`"
         )
     fail(*messages)
-
-
-def query_node(
-    settings: NodeConfig, path: str, token: str | None, method: str = "GET"
-) -> dict[str, object]:
-    """Send a request to the configured node, trusting only its own certificate, and return the JSON
-    response. Raise `OSError` if there is no HTTP response, or `ValueError` if it is not a JSON
-    object.
-    """
-    from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
-
-    context = pinned_tls_context(settings.tls_certificate, check_dates=False)
-    client = HttpsClient(settings.api_host, settings.api_port, context, STATUS_SECONDS_MAX, token)
-    _, body = client.request(method, path)
-    document = json.loads(body)
-    if not isinstance(document, dict):
-        raise ValueError("the response is not a JSON object")
-    return document

@@ -2,7 +2,6 @@
 prints.
 """
 
-import errno
 import json
 from collections.abc import Mapping
 from typing import NoReturn
@@ -46,17 +45,6 @@ def print_text(text: str) -> None:
         if output.write_error is not None and not output.is_broken_pipe:
             reason = getattr(output.write_error, "strerror", output.write_error)
             fail(f"standard output: {reason}")
-
-
-def format_error(error: BaseException, folder: object = None) -> str:
-    """Format an exception for the user. An `OSError` is shown as "file: reason", without its error
-    number. A failed write names no file, so for a full disk `folder` is shown instead.
-    """
-    if isinstance(error, OSError) and error.strerror:
-        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
-        if path := error.filename or (is_full and folder):
-            return f"{path}: {error.strerror}"
-    return str(error)
 
 
 def fail(*messages: str) -> NoReturn:

@@ -15,14 +15,13 @@ from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.wallet_support.options import Json, Reader
 from tallystick.cli.wallet_support.output import (
     EXIT_USAGE,
-    escape_controls,
     exit_with_error,
-    format_timestamp,
     show_json,
     show_result,
     show_table,
 )
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.payee_file import PayeeFile, parse_payees
 from tallystick.wallet.core.payment_columns import LineError
 from tallystick.wallet.core.payment_table import FILE_BYTES_MAX

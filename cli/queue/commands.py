@@ -16,11 +16,7 @@ from tallystick.cli.wallet_support.options import (
     Timeout,
 )
 from tallystick.cli.wallet_support.outcome_output import show_outcome
-from tallystick.cli.wallet_support.output import (
-    format_timestamp,
-    show_json,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import show_json, show_table
 from tallystick.cli.wallet_support.reference_upload import pay_with_reference
 from tallystick.cli.wallet_support.submission import Sending, send_and_report
 from tallystick.network.proofs.payment_details import uetr_from_id
@@ -28,6 +24,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import BodyId, TxDigest
 from tallystick.wallet.argument_checks import parse_account_id, parse_or_generate_id
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
 from tallystick.wallet.core.payment_queue import PaymentQueue
 from tallystick.wallet.core.queue_builder import parse_priority

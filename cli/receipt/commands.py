@@ -23,9 +23,7 @@ from tallystick.cli.wallet_support.outcome_output import build_outcome_document,
 from tallystick.cli.wallet_support.output import (
     EXIT_REJECTED,
     Finished,
-    escape_controls,
     exit_with_error,
-    format_timestamp,
     show_json,
     show_pairs,
     show_table,
@@ -68,6 +66,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import Outcome
 from tallystick.wallet.core.tx_builder import Terms, parse_account, parse_id
 from tallystick.wallet.errors import BadFile, Untrusted

@@ -19,13 +19,7 @@ from tallystick.cli.wallet_support.options import (
     Out,
     Reader,
 )
-from tallystick.cli.wallet_support.output import (
-    Finished,
-    escape_controls,
-    exit_with_error,
-    show_json,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import Finished, exit_with_error, show_json, show_table
 from tallystick.cli.wallet_support.proof_files import read_proof
 from tallystick.cli.wallet_support.verification_output import build_check_documents, show_checks
 from tallystick.cli.wallet_support.wallet_factory import load_genesis_file
@@ -41,6 +35,7 @@ from tallystick.network.proofs.verification_result import EXIT_NOT_VERIFIED
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.wallet.core.change_description import RULE_SCOPES, NameFormatter, format_limit
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Untrusted
 

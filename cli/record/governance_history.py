@@ -9,12 +9,7 @@ import msgspec
 import typer
 
 from tallystick.cli.wallet_support.options import Json, Reader
-from tallystick.cli.wallet_support.output import (
-    escape_controls,
-    format_timestamp,
-    show_json,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import show_json, show_table
 from tallystick.network.proofs.aml_findings import DECISIONS
 from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.transactions.controls import LimitRow, Period
@@ -24,6 +19,7 @@ from tallystick.wallet.core.change_description import (
     format_limit_row,
     format_score_rule,
 )
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import Denied, NotFound
 

@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from tallystick.cli.command_groups import top_level_group
+from tallystick.cli.ledger.progress_output import ProgressDisplay
 from tallystick.cli.operator_support.options import Config, Json, load_node_settings
 from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.node.maintenance.disaster.files import (
@@ -113,7 +114,8 @@ def apply(
 
     settings = load_node_settings(config)
     recovery_plan = build_plan(load_genesis(settings), read_plan(plan_file))
-    result = apply_recovery_plan(settings, recovery_plan, as_json)
+    with ProgressDisplay(as_json) as display:
+        result = apply_recovery_plan(settings, recovery_plan, display)
     if result.was_running:
         outcome = f"{settings.name} already takes part in this generation. Nothing was changed."
     elif result.is_revived:

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from tallystick.cli.founding.options import Folder, PasswordFile, exit_on_error
 from tallystick.cli.onboarding.commands import UNREACHABLE_HOSTS
 from tallystick.cli.site.certificates import find_books_identity, reissue
-from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.common.address import HostPort
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
@@ -35,6 +34,7 @@ from tallystick.node.config import load_config
 from tallystick.node.storage.folder_lock import is_folder_locked
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.change_file import read_toml
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.errors import WalletError
 
 POLL_INTERVAL_S: Final = 2.0

@@ -13,7 +13,7 @@ import typer
 
 from tallystick.cli.founding.options import exit_on_error
 from tallystick.cli.wallet_support.options import Json, Reader
-from tallystick.cli.wallet_support.output import escape_controls, show_json
+from tallystick.cli.wallet_support.output import show_json
 from tallystick.common.address import HostPort
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
@@ -33,6 +33,7 @@ from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.membership import MemberEntry
 from tallystick.node.config import NodeConfig, load_config
 from tallystick.node.peer_directory import CLOCK_LEAD_MS_MAX, read_learned_peers
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.endpoints import Endpoints, Silent, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile

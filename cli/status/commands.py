@@ -11,11 +11,11 @@ from tallystick.cli.wallet_support.output import (
     EXIT_REJECTED,
     EXIT_UNREACHABLE,
     Finished,
-    escape_controls,
     show_json,
     show_table,
 )
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.reads.node_reader import NodeStatus
 from tallystick.wallet.transport.endpoints import NOT_ASKED
 

@@ -20,12 +20,7 @@ from tallystick.cli.wallet_support.outcome_output import (
     format_finding_line,
     format_score_line,
 )
-from tallystick.cli.wallet_support.output import (
-    format_timestamp,
-    show_json,
-    show_pairs,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import show_json, show_pairs, show_table
 from tallystick.cli.wallet_support.submission import Sending
 from tallystick.network.proofs.aml_findings import FIRST_CONTROL_RULE
 from tallystick.network.wire.ids import AccountId, BodyId, PaymentId
@@ -38,6 +33,7 @@ from tallystick.wallet.core.control_description import (
     describe_control_findings,
     format_control_finding,
 )
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.outcomes import Interim, Outcome, Reference
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import NotSent, OutcomeUnknown, WalletError

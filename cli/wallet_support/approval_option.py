@@ -2,15 +2,13 @@
 sending it.
 """
 
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
-import msgspec
-
 from tallystick.cli.wallet_support.output import show_result
 from tallystick.common.atomic_files import write_output
-from tallystick.network.wire.transactions import RaiseLevel, Transaction
+from tallystick.network.wire.transactions import Transaction
+from tallystick.wallet.approval_builder import build_approval
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval
 
@@ -46,23 +44,6 @@ async def write_approval_request(wallet: "Wallet", required: ApprovalRequired, j
     approval = await build_approval(wallet, required.transaction)
     write_output(required.file, approvals.to_bytes(approval), private=True, replace=False)
     report_approval_file(required.file, approval, json)
-
-
-async def build_approval(wallet: "Wallet", transaction: Transaction) -> Approval:
-    """Return an approval without signatures, with a deadline that leaves time to collect them.
-
-    The eligible keys and the threshold come from the verified state record of the sending account.
-    """
-    account_balance = await wallet.balance(transaction.account)
-    until_ms = wallet._approval_deadline_ms(transaction, wallet.now_ms())
-    # the validators' readiness signatures expire sooner
-    if isinstance(transaction, RaiseLevel):
-        until_ms = min(until_ms, *(statement.until_ms for statement in transaction.ready))
-    transaction = msgspec.structs.replace(transaction, valid_until_ms=until_ms)
-    approval = approvals.create_approval(
-        transaction, wallet.digester, account_balance.keys, account_balance.threshold
-    )
-    return replace(approval, payment_request=str(wallet._recent_requests.get(transaction.id) or ""))
 
 
 def report_approval_file(file: Path, approval: Approval, json: bool) -> None:

@@ -6,9 +6,7 @@ import typer
 
 from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
-    escape_controls,
     exit_with_error,
-    format_timestamp,
     show_json,
     show_pairs,
 )
@@ -17,6 +15,7 @@ from tallystick.wallet.core.approval_terms import (
     TransactionDescriber,
     read_paid_request,
 )
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 
 if TYPE_CHECKING:
     from tallystick.wallet.client import Wallet

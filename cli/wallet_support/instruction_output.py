@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from tallystick.cli.wallet_support.output import format_timestamp
 from tallystick.network.proofs.payment_details import Payment
 from tallystick.network.wire.transactions import Instruction, Priority, Redeem, Resolve
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
 from tallystick.wallet.core.deal import DealLeg
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.tx_builder import Terms
 
 

@@ -13,8 +13,6 @@ from tallystick.cli.wallet_support.output import (
     EXIT_NOT_FINAL,
     EXIT_OK,
     EXIT_REJECTED,
-    escape_controls,
-    format_timestamp,
     show_json,
     show_pairs,
 )
@@ -56,6 +54,7 @@ from tallystick.wallet.core.control_description import (
     describe_control_findings,
     format_control_finding,
 )
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.core.outcomes import (
     Accepted,
     Expired,

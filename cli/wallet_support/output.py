@@ -10,10 +10,8 @@ import sys
 import traceback
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, NoReturn
-from unicodedata import category
 
 import msgspec
 import typer
@@ -26,7 +24,7 @@ from tallystick.cli.wallet_support.interrupts import (
 from tallystick.cli.wallet_support.sent_record import SENT_RECORD
 from tallystick.common.terminal_output import SafeStream, safe_output
 from tallystick.network.wire.errors import Refused
-from tallystick.network.wire.text_checks import INVISIBLE_CHARACTERS
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Reference
 from tallystick.wallet.errors import (
     Archived,
@@ -341,27 +339,3 @@ def show_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None
             if index:
                 typer.echo("")
             show_pairs(dict(zip(columns, row, strict=True)))
-
-
-def escape_controls(value: object) -> str:
-    """Convert a value to text with control characters escaped, because it may come from an
-    untrusted node.
-
-    Unicode spaces and joiners are preserved.
-    """
-    text = str(value)
-    if text.isprintable():
-        return text
-    return "".join(map(_escape_control_character, text))
-
-
-def _escape_control_character(char: str) -> str:
-    if char.isprintable() or char in INVISIBLE_CHARACTERS or category(char) == "Zs":
-        return char
-    return char.encode("unicode_escape").decode("ascii")
-
-
-def format_timestamp(time_ms: int) -> str:
-    """Format a timestamp as UTC with millisecond precision."""
-    text = datetime.fromtimestamp(time_ms // 1_000, UTC).strftime("%Y-%m-%d %H:%M:%S")
-    return f"{text}.{time_ms % 1_000:03}Z"

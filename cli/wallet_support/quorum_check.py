@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.network.wire.transactions import ActivateSpare
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.quorum_forecast import QuorumForecast, forecast_quorum
 from tallystick.wallet.core.validator_changes import ValidatorChange
 from tallystick.wallet.errors import WalletError

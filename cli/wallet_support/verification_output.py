@@ -10,7 +10,7 @@ from tallystick.cli.wallet_support.outcome_output import (
     build_payment_document,
     show_details,
 )
-from tallystick.cli.wallet_support.output import escape_controls, show_json
+from tallystick.cli.wallet_support.output import show_json
 from tallystick.network.proofs.non_inclusion import NonInclusionProof
 from tallystick.network.proofs.payment_details import ACTION_RESULTS, ExpectedPayment
 from tallystick.network.proofs.payment_refs import is_marker
@@ -19,6 +19,7 @@ from tallystick.network.proofs.verification_result import EXIT_INTERIM, Check, V
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.marker_transactions import parse_rejection_code
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.verification.receipt_outcomes import outcome_from_receipt

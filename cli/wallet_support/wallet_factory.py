@@ -17,7 +17,11 @@ import typer
 
 from tallystick.cli.wallet_support.approval_option import DeferredSigner
 from tallystick.common.key_source import KeySource, parse_key_source
-from tallystick.deploy.credentials.token_files import warn_before_expiry
+from tallystick.deploy.bank.layout import locate_profile
+from tallystick.deploy.credentials.token_files import (
+    load_token_file,
+    read_token,
+)
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.core.approvals import Signer
@@ -33,19 +37,11 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-SECRET_BYTES_MAX = 16 * 1024
-"""Maximum size of a password or token file."""
-
 
 class _Profile(msgspec.Struct):
     account: str
     keystore: str | None = None
     password_file: str | None = None
-
-
-def locate_profile(folder: Path, name: str) -> Path:
-    """Return the file with the account and key of one of a bank's roles or staff."""
-    return folder / "profiles" / f"{name}.json"
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,27 +210,6 @@ def load_genesis_file(path: Path) -> Genesis:
     return load_genesis(path)
 
 
-def read_secret(path: Path) -> str:
-    """Return the first line of a small text file, regardless of its encoding and line endings."""
-    return read_secret_text(path, SECRET_BYTES_MAX)
-
-
-def load_token_file(path: Path) -> str | AppToken:
-    """Load a bearer token from a file, or an `AppToken` if it is a .toml file. Raises `BadFile` if
-    the file is invalid.
-    """
-    return AppToken.load(path) if path.suffix == ".toml" else read_token(path)
-
-
-def read_token(path: Path) -> str:
-    """Read a bearer token from a file. Raises `BadFile` if the file is empty."""
-    token = read_secret(path).strip()
-    if not token:
-        raise BadFile(f"{path} contains no token", hint="Ask your operator for a new token file.")
-    warn_before_expiry(path, token)
-    return token
-
-
 def read_key_secret(key: KeySource, path: Path | None) -> str:
     """Read a keystore's password or a token's PIN from `path`, or prompt for it by that name."""
     return read_password(path, prompt="Password" if isinstance(key, Path) else "PIN")
@@ -245,7 +220,7 @@ def read_password(path: Path | None, *, confirm: bool = False, prompt: str = "Pa
     the prompt is aborted.
     """
     if path is not None:
-        return read_secret(path)
+        return read_secret_text(path)
     try:
         with warnings.catch_warnings():
             # without a terminal, there is no echo to hide

@@ -6,10 +6,15 @@ from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from tallystick.cli.wallet_support.wallet_factory import locate_profile
 from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.common.time_units import DAY_MS
-from tallystick.deploy.bank.layout import FRAUD_TOKEN, GATEWAY_TOKEN, HUB_TOKEN, PAYEES_TOKEN
+from tallystick.deploy.bank.layout import (
+    FRAUD_TOKEN,
+    GATEWAY_TOKEN,
+    HUB_TOKEN,
+    PAYEES_TOKEN,
+    locate_profile,
+)
 from tallystick.deploy.bank.ledger_plan import Account, reviewer_purpose
 from tallystick.deploy.bank.role_keys import RoleKeys
 from tallystick.deploy.bank.settings import to_login

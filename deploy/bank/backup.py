@@ -15,18 +15,17 @@ from shlex import join
 from typing import Final
 
 import msgspec
-import typer
 
-from tallystick.cli.ledger.backup import write_backup
-from tallystick.cli.operator_support.output import format_error
 from tallystick.common.atomic_files import sync_file, write_output
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, format_error
+from tallystick.common.terminal_output import print_warning
 from tallystick.deploy.bank.restore_record import BACKUP_RECORD, RESTORE_RECORD
 from tallystick.deploy.bank.root_key_files import list_root_key_files
 from tallystick.deploy.bank.services import BOOKS, FRAUD, GATEWAY, NODE, RUN_FOLDER, SETTINGS_FILES
 from tallystick.deploy.doctor.findings import Finding, error_finding, ok_finding, warning_finding
 from tallystick.deploy.founding.node_process import is_node_running
 from tallystick.deploy.local_network.network_init import OPERATOR
+from tallystick.deploy.validator.ledger_backup import write_backup
 from tallystick.node.config import NodeConfig
 from tallystick.node.config import load_config as load_node
 from tallystick.node.maintenance.backup import manifest as ledger_manifest
@@ -104,7 +103,7 @@ def back_up_bank(folder: Path, to: Path, keys_to: Path, keep: int | None) -> Ban
         raise
     (folder / _FAILURE).unlink(missing_ok=True)
     for warning in warnings:
-        typer.echo(f"warning: {warning}", err=True)
+        print_warning(warning)
     return backup
 
 

@@ -15,9 +15,7 @@ from typing import Final
 import aiohttp
 import msgspec
 
-from tallystick.cli.operator_support.output import format_error
-from tallystick.cli.wallet_support.wallet_factory import load_token_file
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, format_error
 from tallystick.common.time_units import DAY_S
 from tallystick.deploy.bank.backup import check_last_backup
 from tallystick.deploy.bank.instances import is_local
@@ -56,6 +54,7 @@ from tallystick.deploy.bank.setup_context import read_state
 from tallystick.deploy.bank.staff_checks import check_staff
 from tallystick.deploy.bank.token_renewal import COPY_REMEDY, describe_expiring_copies
 from tallystick.deploy.compliance.checks import check_bank
+from tallystick.deploy.credentials.token_files import load_token_file
 from tallystick.deploy.doctor.account_seeds import diagnose_seeds
 from tallystick.deploy.doctor.clock import diagnose_clock
 from tallystick.deploy.doctor.confidentiality import diagnose_bank_access

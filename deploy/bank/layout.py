@@ -58,3 +58,8 @@ class BankFolder:
 def locate_bank_file(path: Path) -> Path:
     """Return the path of `bank.toml`, given that file or its folder."""
     return path / SETTINGS_FILE if path.is_dir() else path
+
+
+def locate_profile(folder: Path, name: str) -> Path:
+    """Return the file with the account and key of one of a bank's roles or staff."""
+    return folder / "profiles" / f"{name}.json"

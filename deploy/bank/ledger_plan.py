@@ -13,11 +13,11 @@ from typing import Any, Final, NamedTuple
 
 from msgspec import structs
 
-from tallystick.cli.fraud.support import read_opened_accounts
 from tallystick.deploy.bank.settings import to_login
 from tallystick.deploy.bank.setup_approval import Step, clear_volatile_fields
 from tallystick.deploy.bank.setup_context import SetupContext
 from tallystick.deploy.bank.threshold_notice import describe_notice
+from tallystick.deploy.compliance.fraud_folder import read_opened_accounts
 from tallystick.deploy.compliance.ledger_setup import BLOCKED_TIER, LedgerSetup
 from tallystick.network.proofs.governance_records import (
     ACCOUNT_OPENER,

@@ -9,18 +9,18 @@ from pathlib import Path
 from shlex import quote
 from typing import Final
 
-from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.node.join import compute_retention_start_ms, download_ledger
-from tallystick.cli.wallet_support.wallet_factory import locate_profile
+from tallystick.deploy.bank.layout import locate_profile
 from tallystick.deploy.bank.restore_record import RESTORE_RECORD
 from tallystick.deploy.bank.services import NODE, SETTINGS_FILES, list_services
 from tallystick.deploy.bank.settings import to_login
 from tallystick.deploy.bank.setup_context import Change, SetupContext
 from tallystick.deploy.doctor.findings import Finding, warning_finding
 from tallystick.deploy.founding.node_process import is_node_running, needs_snapshot
+from tallystick.deploy.validator.ledger_download import compute_retention_start_ms, download_ledger
 from tallystick.network.proofs.governance_records import APPOINTMENT, ROLE, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.node.config import load_config as load_node
+from tallystick.node.maintenance.verify.findings import Progress, ignore_progress
 from tallystick.server.auth.tokens import Scope
 from tallystick.services.books.backup.manifest import hash_file
 
@@ -94,7 +94,13 @@ def check_lost_revocations(folder: Path) -> Iterator[Finding]:
         yield warning_finding("restore", message, remedy)
 
 
-def prepare_observer(folder: Path, report: Callable[[str], None], *, with_node: bool) -> None:
+def prepare_observer(
+    folder: Path,
+    report: Callable[[str], None],
+    progress: Progress = ignore_progress,
+    *,
+    with_node: bool,
+) -> None:
     """Download a snapshot for an observer that has no ledger, if the validators have pruned."""
     config = folder / SETTINGS_FILES[NODE]
     node = load_node(config, files=False) if config.exists() else None
@@ -111,6 +117,4 @@ def prepare_observer(folder: Path, report: Callable[[str], None], *, with_node: 
         return
     report("node: the observer has no ledger, and downloads it from the validators")
     if asyncio.run(needs_snapshot(config, _VALIDATOR_TIMEOUT_S, lambda _: None)):
-        display = ProgressDisplay(False)
-        asyncio.run(download_ledger(node, display, False, compute_retention_start_ms(node)))
-        display.finish()
+        asyncio.run(download_ledger(node, progress, False, compute_retention_start_ms(node)))

@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.wallet_support.wallet_factory import read_secret
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import ExternalKey, parse_key_source
@@ -20,6 +19,7 @@ from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.services.iso.interbank.gateway_keys import add_key_pair
 from tallystick.wallet.keys.external import open_signer
 from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 TEMPORARY: Final = "temporary"
 """The key that signs a new settlement account's limits with the gateway's, and is then removed.
@@ -94,7 +94,9 @@ class RoleKeys:
         keystore = self._context.folder.keystore(role)
         if not keystore.exists():
             return None
-        return LocalSigner.from_keystore(keystore, read_secret(keystore.with_suffix(".password")))
+        return LocalSigner.from_keystore(
+            keystore, read_secret_text(keystore.with_suffix(".password"))
+        )
 
     def create_key_file(self, role: str) -> KeySigner:
         keystore = self._context.folder.keystore(role)

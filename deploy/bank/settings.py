@@ -14,9 +14,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from tallystick.cli.operator_support.output import format_error
 from tallystick.common.address import PORT_MAX, HostPort, is_ip_address
-from tallystick.common.errors import OperationalError
+from tallystick.common.errors import OperationalError, format_error
 from tallystick.deploy.bank.layout import locate_bank_file
 from tallystick.deploy.onboarding.node_setup import select_listen_address
 from tallystick.network.iso20022.identifier_codes import parse_free_form_bic

@@ -14,8 +14,6 @@ from typing import Any, Final, Literal, NamedTuple, Self
 import msgspec
 from msgspec import Raw, Struct, structs
 
-from tallystick.cli.change.commands import describe_transaction_change
-from tallystick.cli.wallet_support.output import format_timestamp
 from tallystick.common.atomic_files import write_output
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.eip712 import Digester
@@ -45,7 +43,9 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.signing_limits import describe_limit_signers
+from tallystick.wallet.core.transaction_description import describe_transaction_change
 from tallystick.wallet.errors import BadFile, NotSent
 from tallystick.wallet.keys.external import ExternalSigner
 from tallystick.wallet.keys.signers import LocalSigner

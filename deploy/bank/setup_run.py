@@ -28,9 +28,9 @@ from tallystick.deploy.bank.settings import SettingsFile
 from tallystick.deploy.bank.setup_approval import SetupApproval, Step
 from tallystick.deploy.bank.setup_context import Change, SetupContext, read_state
 from tallystick.deploy.bank.signing_setup import plan_signed_screening
+from tallystick.deploy.compliance.fraud_folder import record_opened_account
 from tallystick.deploy.compliance.ledger_setup import TIMEOUT_S
-from tallystick.deploy.compliance.setup_options import record_opened_account
-from tallystick.deploy.founding.party_folder import KeySigner, PartyFolder
+from tallystick.deploy.founding.party_folder import KeySigner, PartyFolder, PasswordPrompt
 from tallystick.network.proofs.governance_records import ACCOUNT_OPENER, SETTLEMENT_ACCOUNT
 from tallystick.network.wire.transactions import Attest, ChangePolicy, ReplaceKeys, SetSigningLimits
 from tallystick.services.iso.interbank.bank_file import BankFile
@@ -76,12 +76,15 @@ class Signing:
 
 @asynccontextmanager
 async def open_setup(
-    path: Path, password_file: Path | None, report: Callable[[str], None]
+    path: Path,
+    password_file: Path | None,
+    report: Callable[[str], None],
+    ask_password: PasswordPrompt | None = None,
 ) -> AsyncIterator["SetupRun"]:
     """Read `bank.toml`, lock its folder and connect. `report` receives each completed change."""
     file = SettingsFile(path)
     folder = BankFolder(file.path.parent)
-    party = PartyFolder.load(folder.path, password_file)
+    party = PartyFolder.load(folder.path, password_file, ask_password)
     bank = party.read_descriptor().participant
     if not bank or not folder.books_config.exists():
         raise OperationalError(

@@ -7,11 +7,11 @@ An asset without an amount always needs two reviewers, so adding an asset raises
 from collections.abc import Sequence
 from typing import Final
 
-from tallystick.cli.wallet_support.output import format_timestamp
 from tallystick.network.proofs.governance_records import FORMER_THRESHOLDS_RECORD, AppointmentRecord
 from tallystick.network.wire.transactions import Appoint, TwoAbove
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.change_description import format_grouped_amount
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.errors import NotAccepted
 
 NOTICE_LEVEL: Final = 8

@@ -13,21 +13,17 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, cast
 
-import typer
-
-from tallystick.cli.change.commands import confirm_signing
-from tallystick.cli.fraud.support import (
-    format_config_option,
-    read_opened_accounts,
-    share_directories,
-)
-from tallystick.cli.wallet_support.wallet_factory import read_secret
 from tallystick.common.atomic_files import write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import ExternalKey
 from tallystick.deploy.compliance import setup_options
 from tallystick.deploy.compliance.checks import count_unnamed_customers
+from tallystick.deploy.compliance.fraud_folder import (
+    format_config_option,
+    read_opened_accounts,
+    share_directories,
+)
 from tallystick.deploy.compliance.ledger_setup import LedgerSetup
 from tallystick.deploy.compliance.setup_options import KEYSTORE, PASSWORD_FILE, SetupOptions
 from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
@@ -56,6 +52,7 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, NotFound, Unreachable
 from tallystick.wallet.keys.external import open_signer
 from tallystick.wallet.keys.signers import LocalSigner
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 MODEL_SIZE: Final = model_builder.DatasetSize()
 DEFAULT_THRESHOLD: Final = "10000"
@@ -64,15 +61,30 @@ RULES_FILE: Final = "monitoring-rules.toml"
 
 
 class BankSetup:
-    """One run of `compliance init`. `report` is called with a sentence for each change."""
+    """One run of `compliance init`.
 
-    def __init__(self, options: SetupOptions, report: Callable[[str], None]) -> None:
-        self._options, self._report = options, report
+    `report` receives a sentence for each change, and `notify` says what is about to happen.
+    `confirm` is called before new rules are signed, and raises if the operator declines.
+    """
+
+    def __init__(
+        self,
+        options: SetupOptions,
+        *,
+        open_wallet: Callable[[], Wallet],
+        report: Callable[[str], None],
+        notify: Callable[[str], None],
+        confirm: Callable[[], None] | None,
+    ) -> None:
+        self._options = options
+        self._report = report
+        self._notify = notify
+        self._confirm = confirm
         self._lists = {
             name.lower(): read_sanctions_list(name, path) for name, path in options.lists.items()
         }
         self._embargoes = parse_countries(options.embargoes) if options.embargoes else []
-        self._wallet = options.wallet.create_wallet(key=True)
+        self._wallet = open_wallet()
         self._signer = cast(SigningKey, self._wallet.signer)  # a keystore or an external key
         self._bank, self._bank_name = _find_own_bank(self._wallet)
 
@@ -181,9 +193,9 @@ class BankSetup:
                 "the name of its payer or payee is unknown. The payee directory lacks the names of "
                 f"{unnamed_count:,} of the bank's accounts."
             )
-        typer.echo("\n".join(lines), err=True)
-        if not self._options.is_confirmed:
-            confirm_signing()
+        self._notify("\n".join(lines))
+        if self._confirm is not None:
+            self._confirm()
 
     async def _import_lists(self, books: Books) -> None:
         write, now_ms = books.database.write_durably, unix_ms()
@@ -254,7 +266,7 @@ class BankSetup:
             return state.shadow
         if config.keys.get(author) != self._signer.key:
             return None
-        typer.echo("Training the fraud model, which takes a few minutes…", err=True)
+        self._notify("Training the fraud model, which takes a few minutes…")
         examples, source = model_builder.combine_training_data(MODEL_SIZE, 0, VERSION, None, None)
         model = model_builder.build_model(config.models, examples, source, MODEL_SIZE, VERSION)
         record_decision(
@@ -302,7 +314,7 @@ def _load_or_create_key(folder: Path) -> bytes:
             password = f"{secrets.token_urlsafe(32)}\n"
             write_output(password_file, password.encode(), private=True, replace=False)
         signer = LocalSigner.generate()
-        document = signer.to_keystore(read_secret(password_file))
+        document = signer.to_keystore(read_secret_text(password_file))
         write_output(keystore, json.dumps(document).encode(), private=True, replace=False)
         return signer.key
-    return LocalSigner.from_keystore(keystore, read_secret(password_file)).key
+    return LocalSigner.from_keystore(keystore, read_secret_text(password_file)).key

@@ -12,10 +12,10 @@ import msgspec
 from msgspec import Struct
 from sqlalchemy import func, select
 
-from tallystick.cli.fraud.support import format_config_option, read_opened_accounts
 from tallystick.common.address import HostPort, to_local_host
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.compliance.fraud_folder import format_config_option, read_opened_accounts
 from tallystick.deploy.doctor.findings import (
     Finding,
     error_finding,

@@ -8,12 +8,11 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.fraud.support import read_opened_accounts
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
 from tallystick.contracts.aml.measures.assessments import MONITORING
 from tallystick.contracts.aml.rule_outcome import HOLD, REJECT, REPORT
-from tallystick.deploy.compliance.setup_options import record_opened_account
+from tallystick.deploy.compliance.fraud_folder import read_opened_accounts, record_opened_account
 from tallystick.network.proofs.control_records import NO_POLICY, POLICY_RECORD
 from tallystick.network.proofs.governance_records import ATTESTER, ROLE
 from tallystick.network.wire import bounds

@@ -2,15 +2,11 @@
 
 import json
 import os
-from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
 
-from tallystick.cli.fraud.support import ACCOUNTS_FILE, read_opened_accounts
-from tallystick.cli.wallet_support.wallet_factory import WalletOptions
-from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import ExternalKey, parse_key_source
 from tallystick.services.fraud.config import FraudConfig, load_config
@@ -52,7 +48,10 @@ class SetupOptions:
     """The command line of `compliance init`. An empty value means that the option is absent."""
 
     config: Path
-    wallet: WalletOptions
+    network: Path
+    """The network file, or its folder."""
+    own_token: Path
+    """The token with which set-up runs."""
     officers: dict[str, str]
     lists: dict[str, str]
     embargoes: list[str]
@@ -63,39 +62,12 @@ class SetupOptions:
     listen: str
     if_missing: str
     train_model: bool
-    is_confirmed: bool
-
-
-def parse_pairs(option: str, values: Iterable[str] | None) -> dict[str, str]:
-    """Parse the NAME=VALUE values of a repeatable option."""
-    pairs: dict[str, str] = {}
-    for text in values or ():
-        name, _, value = (part.strip() for part in text.partition("="))
-        if not name or not value:
-            raise OperationalError(f"{option} {text!r}: expected a name, = and a value")
-        if name in pairs:
-            raise OperationalError(f"{option}: {name!r} is given twice")
-        pairs[name] = value
-    return pairs
-
-
-def record_opened_account(config: Path, purpose: str, account: str) -> None:
-    """Record the account for a purpose. A replaced account stays listed as the bank's own."""
-    accounts = read_opened_accounts(config)
-    if (previous := accounts.get(purpose)) == account:
-        return
-    if previous is not None:
-        accounts[f"former {purpose} {previous[:8]}"] = previous
-    config.parent.mkdir(exist_ok=True)
-    content = json.dumps(accounts | {purpose: account}, indent=2) + "\n"
-    write_output(config.with_name(ACCOUNTS_FILE), content.encode())
 
 
 def render_config(
     options: SetupOptions, bank: int, bank_name: str, root_key: bytes, account: bytes
 ) -> str:
     """Return the text of a new fraud.toml."""
-    wallet = options.wallet
     if not options.officers:
         raise OperationalError(
             "name at least one compliance officer with --officer NAME=PUBLIC_KEY; each officer "
@@ -103,15 +75,15 @@ def render_config(
         )
     if bank_name in options.officers:
         raise OperationalError(f"--officer: {bank_name!r} is the bank's name; use the person's")
-    own_token = wallet.token_file or wallet.folder / "tokens" / f"{wallet.name}.jwt"
-    token = options.service_token or own_token
+    token = options.service_token or options.own_token
     if not token.is_file():
         raise OperationalError(
             f"{token} does not exist; pass the fraud service's token with --service-token FILE"
         )
+    network = options.network / "network.json" if options.network.is_dir() else options.network
     paths = {
-        "books": options.books or wallet.folder / "books" / "books.toml",
-        "network": wallet.network / "network.json" if wallet.network.is_dir() else wallet.network,
+        "books": options.books or network.parent / "books" / "books.toml",
+        "network": network,
         "token": token,
     }
     if not paths["books"].is_file():

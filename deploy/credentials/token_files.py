@@ -1,17 +1,35 @@
-"""Warns before a party's own tokens expire, because it may run no service that does."""
+"""Reads token files. Warns before a token expires, because a party may run no service that does."""
 
 from datetime import UTC, datetime
 from pathlib import Path
 from shlex import quote
 from typing import Final
 
-import typer
-
 from tallystick.common.clock import unix_ms
 from tallystick.common.fallback_tokens import read_unverified_claims
+from tallystick.common.terminal_output import print_warning
 from tallystick.common.time_units import DAY_S
+from tallystick.wallet.errors import BadFile
+from tallystick.wallet.transport.app_token import AppToken
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 _WARNING_S: Final = 90 * DAY_S
+
+
+def load_token_file(path: Path) -> str | AppToken:
+    """Load a bearer token from a file, or an `AppToken` if it is a .toml file. Raises `BadFile` if
+    the file is invalid.
+    """
+    return AppToken.load(path) if path.suffix == ".toml" else read_token(path)
+
+
+def read_token(path: Path) -> str:
+    """Read a bearer token from a file. Raises `BadFile` if the file is empty."""
+    token = read_secret_text(path).strip()
+    if not token:
+        raise BadFile(f"{path} contains no token", hint="Ask your operator for a new token file.")
+    warn_before_expiry(path, token)
+    return token
 
 
 def warn_before_expiry(path: Path, token: str) -> None:
@@ -23,8 +41,7 @@ def warn_before_expiry(path: Path, token: str) -> None:
     if 0 < expires_s - unix_ms() // 1_000 < _WARNING_S and (folder / "party.json").exists():
         is_set_up = (folder / "setup-state.json").exists()
         command = "bank setup" if is_set_up else "network rotate-issuer --folder"
-        typer.echo(
-            f"warning: {path} expires on {datetime.fromtimestamp(expires_s, UTC).date()}. "
-            f"Renew it with `tallystick {command} {quote(str(folder))}`.",
-            err=True,
+        print_warning(
+            f"{path} expires on {datetime.fromtimestamp(expires_s, UTC).date()}. "
+            f"Renew it with `tallystick {command} {quote(str(folder))}`."
         )

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.wallet_support.output import format_timestamp
 from tallystick.deploy.doctor.findings import (
     Finding,
     error_finding,
@@ -18,6 +17,7 @@ from tallystick.deploy.doctor.findings import (
 from tallystick.network.wire.bank_directory import Bank
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.bank_changes import BankStanding
+from tallystick.wallet.core.display_text import format_timestamp
 from tallystick.wallet.core.endorser_description import describe_endorser_change
 from tallystick.wallet.core.upgrade_readiness import REPLACE_SEED_COMMAND, SEEDS_LEVEL
 from tallystick.wallet.errors import Denied, WalletError

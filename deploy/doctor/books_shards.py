@@ -4,7 +4,7 @@ import asyncio
 from contextlib import suppress
 from pathlib import Path
 
-from tallystick.cli.wallet_support.wallet_factory import load_token_file
+from tallystick.deploy.credentials.token_files import load_token_file
 from tallystick.deploy.doctor.findings import Finding, error_finding, ok_finding, warning_finding
 from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.wire.bank_directory import Banks

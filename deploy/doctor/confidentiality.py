@@ -8,9 +8,9 @@ from typing import Final
 
 import msgspec
 
-from tallystick.cli.wallet_support.wallet_factory import load_token_file
 from tallystick.common.errors import OperationalError
 from tallystick.contracts.state import MEMBERSHIP
+from tallystick.deploy.credentials.token_files import load_token_file
 from tallystick.deploy.doctor.findings import (
     Finding,
     error_finding,

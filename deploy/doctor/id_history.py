@@ -4,8 +4,8 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.wallet_support.wallet_factory import load_token_file
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.credentials.token_files import load_token_file
 from tallystick.deploy.doctor.findings import (
     Finding,
     ok_finding,

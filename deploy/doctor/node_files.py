@@ -14,7 +14,6 @@ from shlex import quote
 
 from cryptography import x509
 
-from tallystick.cli.operator_support.node_request import query_node
 from tallystick.common.address import HostPort
 from tallystick.common.errors import OperationalError
 from tallystick.common.mounted_secrets import is_mounted_secret
@@ -29,6 +28,7 @@ from tallystick.deploy.doctor.findings import (
 )
 from tallystick.deploy.doctor.peers import diagnose_peers
 from tallystick.deploy.doctor.service_user import NodeCheckResult, run_check_as_user
+from tallystick.deploy.validator.node_query import query_node
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.config import NodeConfig
 from tallystick.node.node_keys import KeyFiles

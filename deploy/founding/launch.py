@@ -12,13 +12,6 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
 
-from tallystick.cli.level.upgrade import (
-    collect_latest_readiness,
-    get_validator_names,
-    read_readiness_files,
-    write_readiness_file,
-)
-from tallystick.cli.wallet_support.approval_option import build_approval
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.deploy.founding.assembly import Founding
 from tallystick.deploy.founding.charter import GOVERNOR, JOINT_GOVERNOR_NAME
@@ -30,11 +23,18 @@ from tallystick.deploy.local_network.network_init import OPERATOR
 from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import RaiseLevel, ReplaceSeed, Transaction
+from tallystick.wallet.approval_builder import build_approval
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core import approvals, tx_builder
 from tallystick.wallet.core.approvals import Approval
 from tallystick.wallet.core.upgrade_readiness import SEEDS_LEVEL, ReadyAnswer, verify_readiness
 from tallystick.wallet.errors import NotFound, SignerUnavailable, WalletError
+from tallystick.wallet.protocol_upgrade import (
+    collect_latest_readiness,
+    get_validator_names,
+    read_readiness_files,
+    write_readiness_file,
+)
 
 POLL_INTERVAL_S: Final = 0.5
 SEND_TIMEOUT_S: Final = 20.0

@@ -6,7 +6,7 @@ The folder has the layout that `--network` and `--as` expect, with only this par
 import json
 import os
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal, Self
@@ -15,7 +15,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 from nacl.public import PrivateKey
 
-from tallystick.cli.wallet_support.wallet_factory import read_password, read_secret
 from tallystick.common.address import find_loopback
 from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import KeySource, parse_key_source
@@ -40,11 +39,15 @@ from tallystick.network.wire.party_descriptor import (
     ValidatorKeys,
 )
 from tallystick.node.node_keys import KeyFiles
+from tallystick.wallet.errors import BadKeystore
 from tallystick.wallet.keys.external import ExternalSigner, open_signer
 from tallystick.wallet.keys.signers import LocalSigner
 from tallystick.wallet.transport.descriptor_file import read_descriptor
+from tallystick.wallet.transport.secret_file import read_secret_text
 
 KeySigner = LocalSigner | ExternalSigner
+PasswordPrompt = Callable[[str], str]
+"""Shows a prompt to the operator, and returns the password or PIN that they enter."""
 
 LOOPBACK: Final = find_loopback()
 _SETTINGS_FILE: Final = "party.json"
@@ -81,22 +84,28 @@ class DescriptorOptions:
 
 @dataclass(frozen=True, slots=True)
 class PartyFolder:
-    """A party's folder. `password_file` unlocks its keys; without one, the user is prompted."""
+    """A party's folder. `password_file` unlocks its keys; without one, `ask_password` is called."""
 
     path: Path
     name: str
     settings: PartySettings
     password_file: Path | None = None
+    ask_password: PasswordPrompt | None = None
 
     @classmethod
-    def load(cls, path: Path, password_file: Path | None = None) -> Self:
+    def load(
+        cls,
+        path: Path,
+        password_file: Path | None = None,
+        ask_password: PasswordPrompt | None = None,
+    ) -> Self:
         if not (path / _SETTINGS_FILE).exists():
             raise OperationalError(
                 f"{path} is not a party's folder; pass the --folder of `tallystick network describe`"
             )
         settings = read_document(path / _SETTINGS_FILE, PartySettings, "a party's settings file")
         name = read_descriptor(path / _DESCRIPTOR_FILE).name
-        return cls(path.resolve(), name, settings, password_file)
+        return cls(path.resolve(), name, settings, password_file, ask_password)
 
     @property
     def node_config(self) -> Path:
@@ -113,7 +122,7 @@ class PartyFolder:
         write_document(self.path / _SETTINGS_FILE, settings, private=True)
 
     def read_token(self, name: str) -> str:
-        return read_secret(self.path / "tokens" / f"{name}.jwt")
+        return read_secret_text(self.path / "tokens" / f"{name}.jwt")
 
     def build_node_settings(self, node: int, participant: int, host: str) -> NewNodeSettings:
         """Return the settings of the party's node. `host` is empty for an observer."""
@@ -153,8 +162,15 @@ class PartyFolder:
         _, password_file = self._locate_wallet(wallet_name)
         key = self._locate_key(source, wallet_name)
         secret_file = password_file if not source and password_file.exists() else self.password_file
+        return open_signer(key, lambda: self._read_key_secret(key, secret_file))
+
+    def _read_key_secret(self, key: KeySource, secret_file: Path | None) -> str:
+        if secret_file is not None:
+            return read_secret_text(secret_file)
         prompt = f"{'Password' if isinstance(key, Path) else 'PIN'} for {key}"
-        return open_signer(key, lambda: read_password(secret_file, prompt=prompt))
+        if self.ask_password is None:
+            raise BadKeystore(f"no {prompt} was given", hint="Pass --password-file FILE.")
+        return self.ask_password(prompt)
 
     def _locate_key(self, source: str, wallet_name: str) -> KeySource:
         keystore, _ = self._locate_wallet(wallet_name)
@@ -170,7 +186,7 @@ class PartyFolder:
         if self.password_file is None:
             password = secrets.token_urlsafe(18)  # 144 bits need no slow key derivation
             write_private_file(password_file, password.encode())
-        elif not (password := read_secret(self.password_file)):
+        elif not (password := read_secret_text(self.password_file)):
             raise OperationalError(f"{self.password_file} contains no password")
         signer = LocalSigner.generate()
         document = signer.to_keystore(password, self.password_file is None)

@@ -3,12 +3,12 @@
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from tallystick.cli.wallet_support.output import escape_controls, format_timestamp
 from tallystick.deploy.founding.charter import GOVERNOR, JOINT_GOVERNOR_NAME, Charter, Party
 from tallystick.network.proofs.quorum_certificates import max_byzantine_faults, max_crash_faults
 from tallystick.network.wire.genesis import Parameters, genesis_hash
 from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.party_descriptor import PartyDescriptor, format_fingerprint
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 
 if TYPE_CHECKING:
     from tallystick.deploy.founding.assembly import Founding

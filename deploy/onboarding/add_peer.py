@@ -5,10 +5,9 @@ import tomllib
 from pathlib import Path
 from typing import Any, Final
 
-import typer
-
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
+from tallystick.common.terminal_output import print_warning
 from tallystick.deploy.onboarding.node_descriptors import Card
 from tallystick.deploy.onboarding.node_setup import render_peer_table, write_certificate
 from tallystick.node.config import NodeConfig
@@ -60,7 +59,7 @@ def reload_node(settings: NodeConfig) -> dict[str, Any]:
     try:
         return send_control_request(settings.data, "reload", RELOAD_TIMEOUT_S) or {}
     except OperationalError as error:
-        typer.echo(f"warning: {error}. Then run `tallystick node reload`.", err=True)
+        print_warning(f"{error}. Then run `tallystick node reload`.")
         return {}
 
 

@@ -5,9 +5,8 @@ import secrets
 from collections.abc import Callable
 from typing import Final
 
-from tallystick.cli.wallet_support.wallet_factory import locate_profile
 from tallystick.common.atomic_files import create_private_file
-from tallystick.deploy.bank.layout import SETTINGS_FILE
+from tallystick.deploy.bank.layout import SETTINGS_FILE, locate_profile
 from tallystick.deploy.bank.settings import to_login
 from tallystick.deploy.local_network.network_init import TOKEN_DAYS
 from tallystick.deploy.sandbox import founding, trigger_values

@@ -4,10 +4,9 @@ import asyncio
 from contextlib import closing
 from pathlib import Path
 
-from tallystick.cli.ledger.progress_output import ProgressDisplay
-from tallystick.cli.node.join import compute_retention_start_ms, download_ledger
 from tallystick.common.atomic_files import check_writable
 from tallystick.common.errors import OperationalError
+from tallystick.deploy.validator.ledger_download import compute_retention_start_ms, download_ledger
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import NodeId
 from tallystick.node.components import open_node_store
@@ -18,6 +17,7 @@ from tallystick.node.maintenance.disaster.freeze import freeze_validator
 from tallystick.node.maintenance.disaster.plan import Plan
 from tallystick.node.maintenance.disaster.report import Report, sign_report
 from tallystick.node.maintenance.ledger_source import open_node_ledger
+from tallystick.node.maintenance.verify.findings import Progress
 from tallystick.node.node_keys import KeyFiles, ValidatorKeys, open_staged_keys
 from tallystick.node.preflight import load_genesis
 from tallystick.node.storage.folder_lock import FolderInUse, FolderLock
@@ -66,7 +66,7 @@ def freeze_node(
     return report
 
 
-def apply_recovery_plan(settings: NodeConfig, plan: Plan, as_json: bool) -> ApplyResult:
+def apply_recovery_plan(settings: NodeConfig, plan: Plan, progress: Progress) -> ApplyResult:
     """Apply a plan to a validator, after downloading a ledger if it has none. Raises
     `OperationalError` or `OSError`.
     """
@@ -75,7 +75,7 @@ def apply_recovery_plan(settings: NodeConfig, plan: Plan, as_json: bool) -> Appl
     settings.data.mkdir(mode=0o700, parents=True, exist_ok=True)
     _check_node_is_stopped(settings)
     with closing(_GuardCreatedOnWrite(guard_path)) as guard:
-        _download_missing_ledger(settings, plan, as_json)
+        _download_missing_ledger(settings, plan, progress)
         with closing(open_node_store(settings)) as store:
             try:
                 return apply_plan(plan, store, guard, NodeId(settings.id))
@@ -108,15 +108,14 @@ class _GuardCreatedOnWrite:
             self._file.close()
 
 
-def _download_missing_ledger(settings: NodeConfig, plan: Plan, as_json: bool) -> None:
+def _download_missing_ledger(settings: NodeConfig, plan: Plan, progress: Progress) -> None:
     if not plan.final_height:
         return
     has_ledger = (settings.data / "ledger").exists()
-    display = ProgressDisplay(as_json)
     # The bank's books service follows this node, and needs the blocks since it stopped.
     since_ms = compute_retention_start_ms(settings)
     try:
-        asyncio.run(download_ledger(settings, display, has_signed=False, since_ms=since_ms))
+        asyncio.run(download_ledger(settings, progress, has_signed=False, since_ms=since_ms))
     except OperationalError as error:
         if has_ledger:
             raise
@@ -124,8 +123,6 @@ def _download_missing_ledger(settings: NodeConfig, plan: Plan, as_json: bool) ->
             f"cannot download the ledger: {error}. The survivors must apply the plan and start "
             "their nodes first"
         ) from None
-    finally:
-        display.finish()
 
 
 def _get_guard_path(settings: NodeConfig) -> Path:

@@ -5,12 +5,8 @@ as CLI output.
 import pytest
 import typer
 
-from tallystick.cli.wallet_support.output import (
-    escape_controls,
-    exit_with_error,
-    show_pairs,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import exit_with_error, show_pairs, show_table
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.errors import Untrusted
 
 CONTROL_SEQUENCES = "\x1b]0;owned\x07\x1b[2J\r\n\u202eready"

@@ -1,7 +1,7 @@
 """Describes a pending change of a bank's endorser, for `bank show` and `doctor`."""
 
-from tallystick.cli.wallet_support.output import format_timestamp
 from tallystick.wallet.core.bank_changes import BankStanding
+from tallystick.wallet.core.display_text import format_timestamp
 
 
 def describe_endorser_change(bank: BankStanding) -> str:

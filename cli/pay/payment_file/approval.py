@@ -18,11 +18,11 @@ from tallystick.cli.pay.payment_file.lines import build_holdable_payment, build_
 from tallystick.cli.pay.payment_file.network_lookup import sample_former_ids
 from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.cli.pay.payment_file.results import PaymentResult
-from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approval_terms import BATCH_MAX
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.payment_file import Line
 from tallystick.wallet.core.signed_transaction import build_reference
 from tallystick.wallet.errors import (

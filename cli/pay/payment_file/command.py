@@ -50,7 +50,6 @@ from tallystick.cli.wallet_support.output import (
     EXIT_USAGE,
     Finished,
     confirm_or_exit,
-    escape_controls,
     exit_code_for_error,
     exit_with_error,
     is_interactive,
@@ -61,6 +60,7 @@ from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Expired, Rejected, Settled
 from tallystick.wallet.core.payment_file import FILE_BYTES_MAX, Line, PaymentFile
 from tallystick.wallet.core.retry_ids import line_as_sent

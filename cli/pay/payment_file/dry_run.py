@@ -16,11 +16,12 @@ from tallystick.cli.pay.payment_file.results import (
     build_payment_row,
     get_remembered_outcome,
 )
-from tallystick.cli.wallet_support.output import escape_controls, show_json, show_table
+from tallystick.cli.wallet_support.output import show_json, show_table
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.common.key_source import ExternalKey
 from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.client import Wallet
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PaymentFile
 from tallystick.wallet.core.signed_transaction import Signed

@@ -26,13 +26,13 @@ from tallystick.cli.pay.payment_file.results import (
     warn_not_written,
 )
 from tallystick.cli.pay.payment_file.retry_rejected import RetryPlan, plan_retries
-from tallystick.cli.wallet_support.output import escape_controls
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
 from tallystick.network.card_numbers import card_number_error_message, find_texts_with_card_numbers
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.batch_ids import scope_file
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.core.payment_file import Line, PayeeResolver, PaymentFile, parse_payment_file
 from tallystick.wallet.core.retry_ids import ATTEMPTS_MAX, line_for_attempt

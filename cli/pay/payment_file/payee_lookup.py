@@ -13,15 +13,10 @@ from typing import Any, Final
 
 import typer
 
-from tallystick.cli.wallet_support.output import (
-    confirm_or_exit,
-    escape_controls,
-    format_timestamp,
-    is_interactive,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import confirm_or_exit, is_interactive, show_table
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId
+from tallystick.wallet.core.display_text import escape_controls, format_timestamp
 from tallystick.wallet.errors import BadFile
 from tallystick.wallet.history.payees import Meant
 

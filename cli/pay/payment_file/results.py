@@ -22,12 +22,7 @@ import typer
 from tallystick.cli.pay.payment_file.journal import FILE_BYTES_MAX
 from tallystick.cli.pay.payment_file.options import FileJob
 from tallystick.cli.wallet_support.outcome_output import build_outcome_document
-from tallystick.cli.wallet_support.output import (
-    convert_os_error,
-    escape_controls,
-    show_json,
-    show_table,
-)
+from tallystick.cli.wallet_support.output import convert_os_error, show_json, show_table
 from tallystick.common.atomic_files import write_output
 from tallystick.network.proofs.id_statements import NO_TERMS, IdUse
 from tallystick.network.proofs.json_format import receipt_to_bytes
@@ -35,6 +30,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.wallet.core.account_limits import Bound
+from tallystick.wallet.core.display_text import escape_controls
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import FinalOutcome, Rejected, RuleFinding, Settled
 from tallystick.wallet.core.payment_file import Line, PaymentFile

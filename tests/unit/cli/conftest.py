@@ -1,24 +1,3 @@
-"""Fixtures shared by the CLI tests."""
+"""Fixtures shared by the tests of `cli`."""
 
-import logging
-import sys
-import threading
-from collections.abc import Iterator
-
-import pytest
-import structlog
-
-
-@pytest.fixture(autouse=True)
-def _restore_logging() -> Iterator[None]:
-    """Restore logging after each test. A command that runs a node redirects all logs to its own
-    stderr, which is closed when it exits.
-    """
-    handlers, level = logging.getLogger().handlers[:], logging.getLogger().level
-    hooks = sys.excepthook, threading.excepthook, sys.unraisablehook
-    yield
-    sys.excepthook, threading.excepthook, sys.unraisablehook = hooks
-    structlog.reset_defaults()
-    structlog.contextvars.clear_contextvars()
-    logging.getLogger().handlers[:] = handlers
-    logging.getLogger().setLevel(level)
+from tests.unit.logging_state import restore_logging  # noqa: F401

@@ -19,7 +19,7 @@ import uvloop
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from prometheus_client import CollectorRegistry
-from tallystick.cli.operator_support.node_request import query_node
+from tallystick.deploy.validator.node_query import query_node
 from tallystick.common.address import HostPort
 from tallystick.node.config import load_config
 from tallystick.node.preflight import check_listen_address

@@ -6,9 +6,9 @@ import time
 import pytest
 from joserfc.jwk import ECKey
 
-from tallystick.cli.wallet_support.wallet_factory import read_token
 from tallystick.deploy.bank.restore_record import mark_restored_folder
 from tallystick.deploy.bank.restored_folder import check_lost_revocations
+from tallystick.deploy.credentials.token_files import read_token
 from tallystick.deploy.credentials.tokens import issue_token
 from tallystick.services.books.backup.manifest import hash_file
 

@@ -160,7 +160,9 @@ def test_interrupt_before_sending_reports_nothing_sent(
     def raise_interrupt(*_: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("tallystick.cli.wallet_support.wallet_factory.read_secret", raise_interrupt)
+    monkeypatch.setattr(
+        "tallystick.cli.wallet_support.wallet_factory.read_secret_text", raise_interrupt
+    )
     result = wallet_cli.run("pay", wallet_cli.creditor, "4.00", "USD")
     assert (result.exit_code, "Nothing was sent" in result.stderr) == (
         output.EXIT_INTERRUPTED,
