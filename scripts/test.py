@@ -8,6 +8,7 @@ those servers. See docs/internals/testing.md.
 import argparse
 import json
 import os
+import shutil
 import sys
 import tempfile
 import time
@@ -126,6 +127,8 @@ def main() -> int:
         plan = select_stages(plan, options, progress)
         if (options.all or options.long) and not options.fast:
             install_promtool()
+        if not (options.stage or options.resume):
+            shutil.rmtree(OUTPUT_FOLDER / "logs", ignore_errors=True)
         results = run_plan(plan, progress.record_result)
         outcomes = read_reports(Path(folder), "outcomes")
         save_timings(read_reports(Path(folder), "timings"), options.record_costs)

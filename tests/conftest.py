@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Generator, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +21,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.constants_ast import Constants
 
+from localnet.waiting import DEFAULT_TIMEOUT_S, TIMEOUT_S
+from tests.failure_logs import MemoryLogger
 from tests.fork_server import ForkServer, use_fast_keystores
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -44,6 +47,7 @@ FORKING_TESTS = (
     "tests/services/",
     "tests/unit/scripts/",
 )
+NETWORK_TESTS = (*FORKING_TESTS, "tests/sandbox/", "tests/kubernetes/")
 DEFAULT_PROCESSORS = tuple(structlog.get_config()["processors"])
 
 settings.register_profile(
@@ -120,10 +124,39 @@ def fork_commands(request: pytest.FixtureRequest, fork_server: ForkServer) -> It
         yield
 
 
+@pytest.fixture(scope="session", autouse=True)
+def wait_after_writes() -> Iterator[None]:
+    from tests.replication import install_waits
+
+    with pytest.MonkeyPatch.context() as patch:
+        install_waits(patch)
+        yield
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Apply a test's markers about waiting, also to the shared fixtures that it starts."""
+    from tests.replication import allow_lag
+    from tests.wallet_timeouts import extend_wallet_timeouts
+
+    with ExitStack() as stack:
+        if item.get_closest_marker("allow_lag"):
+            stack.enter_context(allow_lag())
+        if item.nodeid.startswith(NETWORK_TESTS) and not item.get_closest_marker("real_timeouts"):
+            stack.enter_context(extend_wallet_timeouts())
+        return (yield)
+
+
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Extend every timeout at low priority, where a test may get only a twentieth of a core."""
+    """Scale the test's time limit with `TIMEOUT_S`. Extend it at low priority, where a test may get
+    only a twentieth of a core.
+    """
     if os.nice(0) >= 10:
-        item.add_marker(pytest.mark.timeout(3_600), append=False)
+        item.add_marker(pytest.mark.timeout(30 * TIMEOUT_S), append=False)
+    elif TIMEOUT_S > DEFAULT_TIMEOUT_S:
+        marker = item.get_closest_marker("timeout")
+        limit_s = float(marker.args[0] if marker else item.config.getini("timeout"))
+        item.add_marker(pytest.mark.timeout(limit_s * TIMEOUT_S / DEFAULT_TIMEOUT_S), append=False)
 
 
 def pytest_runtest_setup() -> None:
@@ -140,7 +173,7 @@ def silence_logs() -> None:
     structlog.configure(
         processors=[*DEFAULT_PROCESSORS],
         wrapper_class=structlog.make_filtering_bound_logger(logging.INFO),
-        logger_factory=structlog.ReturnLoggerFactory(),
+        logger_factory=MemoryLogger,
     )
 
 

@@ -51,6 +51,9 @@ PRIVATE_FOLDERS = "TALLYSTICK_TEST_PRIVATE_FOLDERS"
 """An environment variable with a JSON list of each party's folders. A process belongs to the party
 whose folder it starts in or names, and the other parties' folders look empty to it. Requires root.
 """
+WALLET_TIMEOUT = "TALLYSTICK_TEST_WALLET_TIMEOUT_S"
+"""An environment variable that replaces these defaults in commands. Servers keep the real ones."""
+WALLET_TIMEOUT_FIELDS = ("connect_s", "answer_s")
 REQUEST_BYTES_MAX = 1 << 16
 _PR_SET_CHILD_SUBREAPER, _PR_SET_THP_DISABLE = 36, 41
 _CLONE_NEWNS, _MS_RDONLY, _MS_REC, _MS_PRIVATE = 0x20000, 1, 1 << 14, 1 << 18
@@ -233,7 +236,7 @@ def serve(requests: socket.socket) -> tuple[bytes, list[int]]:
     if os.fork() != 0:
         os._exit(0)
     while os.getppid() == first_fork_pid:
-        time.sleep(0.001)
+        time.sleep(0.001)  # the server cannot import `localnet.waiting`
     if os.getppid() != test_pid:  # the test was interrupted
         os._exit(1)
     requests.close()
@@ -299,6 +302,10 @@ def run_request(request: bytes, fds: list[int]) -> None:
         os.close(fd)
     if parties := os.environ.pop(PRIVATE_FOLDERS, ""):
         hide_other_parties(json.loads(parties), [cwd, *arguments])
+    if WALLET_TIMEOUT in os.environ and "run" not in arguments[:2]:
+        defaults = import_module("tallystick.wallet.transport.endpoints").PATIENCE
+        for name in WALLET_TIMEOUT_FIELDS:
+            object.__setattr__(defaults, name, float(os.environ[WALLET_TIMEOUT]))
     if arguments[:2] == ["bank", "run"] and (requests := fork_own_server()):
         run_request(*serve(requests))
     else:

@@ -1,24 +1,21 @@
-"""Longer default timeouts for the wallets in the test's process."""
+"""Longer default timeouts for wallets, so that a busy machine does not look like a silent node."""
 
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
 from localnet.waiting import TIMEOUT_S
 from tallystick.wallet.transport.endpoints import PATIENCE
+from tests.fork_server import WALLET_TIMEOUT, WALLET_TIMEOUT_FIELDS
 
 
-def extend_timeouts(stack: ExitStack) -> None:
-    """Let wallets wait for a busy machine. With only one node, they cannot turn to another."""
-    for name in ("connect_s", "answer_s"):
-        stack.callback(object.__setattr__, PATIENCE, name, getattr(PATIENCE, name))
-        object.__setattr__(PATIENCE, name, TIMEOUT_S)  # The default argument is a frozen instance.
-
-
-@pytest.fixture(scope="module", autouse=True)
-def long_wallet_timeouts() -> Iterator[None]:
-    """Extend the timeouts in each module that imports this fixture."""
-    with ExitStack() as stack:
-        extend_timeouts(stack)
+@contextmanager
+def extend_wallet_timeouts() -> Iterator[None]:
+    """Extend the timeouts in this process, and in the commands that the fork server starts."""
+    with ExitStack() as stack, pytest.MonkeyPatch.context() as patch:
+        patch.setenv(WALLET_TIMEOUT, str(TIMEOUT_S))
+        for name in WALLET_TIMEOUT_FIELDS:
+            stack.callback(object.__setattr__, PATIENCE, name, getattr(PATIENCE, name))
+            object.__setattr__(PATIENCE, name, TIMEOUT_S)  # The default is a frozen instance.
         yield

@@ -14,13 +14,12 @@ from tempfile import TemporaryDirectory
 from benches import screened_network
 from benches.payment_hubs import INSTANT, GatewayAddress
 from benches.screened_network import BANKS, LIST_FILE, BenchBank
-from localnet.consortium import Consortium
+from localnet.consortium import SERVICES, Consortium
 from localnet.errors import ScriptError
 from localnet.gateway import get_root_account, open_root_wallet
 from localnet.network import BOOKS, LocalNetwork, find_free_ports, get_first_port, read_command_line
 from localnet.process_usage import list_children
 from localnet.production import PRUNING_VALIDITY_S, ProductionNetwork
-from localnet.production_bank import SERVICES
 from localnet.waiting import TIMEOUT_S
 from servers import postgres
 from servers.server_folder import ServerDirectory

@@ -9,7 +9,6 @@ import json
 import shutil
 import signal
 import sys
-import time
 from collections.abc import Callable, Container, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -35,6 +34,8 @@ PORTS_PER_PARTY = 6
 PARTIES_MAX = 8
 JOINT_GOVERNOR = "governor"
 SPARE_ID_MIN = 500
+SERVICES = "services"
+"""The name of the `bank run` process."""
 
 CommandListener = Callable[[str, Sequence[str], str], None]
 """Receives the party, arguments and standard output of each command that has finished."""
@@ -86,6 +87,12 @@ class Party(LocalNetwork):
             *(f"--keystore={key}" for key in keys),
             *([f"--threshold={len(keys)}"] if len(keys) > 1 else []),
         ]
+
+    def list_replicas(self) -> list[str]:
+        names = LocalNetwork.list_replicas(self)
+        if self.has_node and self.name not in names:
+            return []  # its books service gets no blocks
+        return [*names, BOOKS] if SERVICES in self.running else names
 
     def node_folder(self, name: str) -> Path:
         return self.folder / (BOOKS if name == BOOKS else "node")
@@ -276,17 +283,13 @@ class Consortium:
 
     def wait_until_pruned(self, height: int, timeout_s: float) -> None:
         """Wait until no node has block `height` any more."""
-
-        def has_pruned(party: Party) -> bool:
-            if party.fetch_status()["first"] > height:
-                return True
-            time.sleep(1)  # The wait takes minutes, and each request costs a TLS handshake.
-            return False
-
         wait_until(
-            lambda: all(map(has_pruned, self.node_owners.values())),
+            lambda: all(
+                party.fetch_status()["first"] > height for party in self.node_owners.values()
+            ),
             f"not every node pruned block {height}",
             timeout_s,
+            interval_s=1,  # The wait takes minutes, and each request costs a TLS handshake.
         )
 
     def wait_for_same_state(self) -> dict[str, str]:

@@ -13,7 +13,7 @@ from localnet.network import (
     http_get,
     tallystick_command,
 )
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 
 FRAUD: Final = "fraud"
 
@@ -36,7 +36,7 @@ class ScoredNetwork(LocalNetwork):
             config = self.node_folder(name) / "node.toml"
             config.write_text(settings + config.read_text())
 
-    def wait_until_scored(self, timeout_s: float = 180.0) -> None:
+    def wait_until_scored(self, timeout_s: float = 2 * TIMEOUT_S) -> None:
         """Wait until the fraud service has scored every payment ordered so far."""
         height = self.status(self.members[0], timeout_s)["height"]
         timeout_message = f"the fraud service did not reach block {height}"
@@ -59,7 +59,7 @@ class ScoredNetwork(LocalNetwork):
         )
         return self.launch(name, command, self.folder / "fraud.log")
 
-    def get(self, name: str, path: str, timeout_s: float = 30.0) -> tuple[int, bytes]:
+    def get(self, name: str, path: str, timeout_s: float = TIMEOUT_S) -> tuple[int, bytes]:
         if name != FRAUD:
             return LocalNetwork.get(self, name, path, timeout_s)
         return http_get(self.port, path, timeout_s)

@@ -20,10 +20,10 @@ from tallystick.deploy.bank.layout import HUB_TOKEN
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 
 PATH: Final = "/v1/iso20022"
-TIMEOUT_S: Final = 2.0
+RESEND_AFTER_S: Final = 2.0
 """How long a gateway may be silent. The time doubles after each timeout of the same request."""
-TIMEOUT_S_MAX: Final = 60.0
-TIMEOUT_S_PER_MB: Final = 15.0
+RESEND_AFTER_S_MAX: Final = 60.0
+RESEND_AFTER_S_PER_MB: Final = 15.0
 AVOID_S: Final = 10.0
 """How long a gateway that has failed is used only if no other works."""
 RETRY_DELAY_S: Final = 0.25
@@ -88,7 +88,7 @@ class HttpsHub:
         self, method: str, path: str, body: bytes = b"", resends: bool = True, port: int = 0
     ) -> bytes | None:
         """Return the response's body, which is empty for 404, or None if there was no response."""
-        timeout_s = TIMEOUT_S + TIMEOUT_S_PER_MB * len(body) / 1e6
+        timeout_s = RESEND_AFTER_S + RESEND_AFTER_S_PER_MB * len(body) / 1e6
         headers = {"Content-Type": "application/json" if path else "application/xml"}
         while not self._stop.is_set():
             port = port or self._select_port()
@@ -96,7 +96,7 @@ class HttpsHub:
             try:
                 status, response = client.request(method, PATH + path, body or None, headers)
             except TimeoutError:
-                timeout_s = min(2 * timeout_s, TIMEOUT_S_MAX)
+                timeout_s = min(2 * timeout_s, RESEND_AFTER_S_MAX)
             except OSError:
                 pass
             else:
@@ -109,7 +109,7 @@ class HttpsHub:
             if not resends:
                 break
             if not self._list_working_ports():
-                time.sleep(RETRY_DELAY_S)
+                time.sleep(RETRY_DELAY_S)  # the simulated hub's own backoff
         return None
 
     def _list_working_ports(self) -> list[int]:

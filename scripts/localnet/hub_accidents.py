@@ -66,7 +66,6 @@ def open_gap(traffic: HubTraffic) -> Iterator[None]:
         traffic.resend(bank.bic, since_s)
 
     def has_gaps() -> bool:
-        time.sleep(1)
         return bool(bank.party.status(BOOKS).get("gaps"))
 
     bank.wait_until_ready()

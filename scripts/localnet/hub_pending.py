@@ -1,7 +1,6 @@
 """Keeps payments held, queued and awaiting approval during a fault, and ends them afterwards."""
 
 import random
-import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -14,7 +13,7 @@ from localnet.hub_traffic import HubTraffic
 from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id
 from tallystick.wallet.core.outcomes import Interim, Settled
-from tallystick.wallet.errors import NotFound, WalletError
+from tallystick.wallet.errors import WalletError
 
 POLL_S: Final = 1.0
 LARGE_MINOR: Final = 10_000_01
@@ -91,15 +90,4 @@ class PendingPayments:
 
 def poll_wallets(condition: Callable[[], bool], timeout_message: str) -> None:
     """Wait for a condition whose wallets may fail while the services recover."""
-
-    def check() -> bool:
-        time.sleep(POLL_S)
-        try:
-            return condition()
-        except NotFound:
-            return False
-        except WalletError as error:
-            print(f"  waiting: {error.message}", flush=True)
-            return False
-
-    wait_until(check, timeout_message, 2 * TIMEOUT_S)
+    wait_until(condition, timeout_message, 2 * TIMEOUT_S, ignoring=WalletError, interval_s=POLL_S)

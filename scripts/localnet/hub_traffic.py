@@ -158,7 +158,7 @@ class HubTraffic:
         self._is_finished.set()
         previous, changed_s = None, time.monotonic()
         while True:
-            time.sleep(AUDIT_INTERVAL_S)
+            time.sleep(AUDIT_INTERVAL_S)  # the period in which nothing may change
             review()
             is_idle = self.count_tasks() == len(self.hubs)
             problems = self._audit()

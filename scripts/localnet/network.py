@@ -30,6 +30,7 @@ from tallystick.network.transport.https_client import HttpsClient, pinned_tls_co
 
 OBSERVER = "regulator"
 BOOKS = "books"
+REPLICA_LOG = "node.log"
 FIRST_PORT = "TALLYSTICK_FIRST_PORT"
 """The environment variable that sets the port at which `find_free_ports` starts searching."""
 COMMAND_TIMEOUT_S = 15 * TIMEOUT_S
@@ -197,6 +198,14 @@ class LocalNetwork:
         """The participants' root accounts in hex, by name."""
         return {bank["name"]: bank["root_account"] for bank in self.document["participants"]}
 
+    def list_replicas(self) -> list[str]:
+        """Return the names of the running nodes and books services."""
+        return [
+            name
+            for name, child in list(self.running.items())
+            if child.is_running and child.log.name == REPLICA_LOG
+        ]
+
     def node_folder(self, name: str) -> Path:
         if name == BOOKS:
             return self.folder / BOOKS
@@ -250,7 +259,7 @@ class LocalNetwork:
         """Start a node or the books service. Its output goes to node.log in its directory."""
         config = self.node_folder(name) / ("books.toml" if name == BOOKS else "node.toml")
         command = [*self.command(name), "run", "--config", str(config), *options]
-        return self.launch(name, command, self.node_folder(name) / "node.log")
+        return self.launch(name, command, self.node_folder(name) / REPLICA_LOG)
 
     def launch(
         self,

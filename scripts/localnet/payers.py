@@ -87,12 +87,12 @@ class PaymentClients:
                     reply = await client.submit(raw_bodies, ACCEPTED, 5_000)
                 except Exception:  # noqa: BLE001  # whatever it is, the node did not answer
                     # The node is down. The batch's status is unknown, so it is not recorded.
-                    await asyncio.sleep(0.05)
+                    await asyncio.sleep(0.05)  # paces the load
                     continue
                 for raw, row in zip(raw_bodies, reply.rows, strict=False):
                     if row.state >= ACCEPTED:
                         self.accepted[row.body_id] = raw
-                await asyncio.sleep(self.pause_s)
+                await asyncio.sleep(self.pause_s)  # paces the load
 
     async def settle_payments_until_stopped(self, bank: str, stop: asyncio.Event) -> None:
         """Submit payments one at a time to the bank's own node until `stop` is set, waiting for
@@ -103,7 +103,7 @@ class PaymentClients:
                 try:
                     reply = await client.submit([self.payment(bank)], FINAL, 10_000)
                 except Exception:  # noqa: BLE001  # whatever it is, the node did not answer
-                    await asyncio.sleep(0.02)
+                    await asyncio.sleep(0.02)  # paces the load
                     continue
                 highest_height = self.settled_at[-1][1] if self.settled_at else 0
                 if (
@@ -112,7 +112,7 @@ class PaymentClients:
                     and reply.rows[0].height > highest_height
                 ):
                     self.settled_at.append((time.monotonic(), reply.rows[0].height))
-                await asyncio.sleep(self.probe_pause_s)
+                await asyncio.sleep(self.probe_pause_s)  # paces the load
 
     async def fetch_final_reasons(self) -> dict[bytes, int]:
         """Resubmit every accepted payment to a different node, and return the reason codes by body

@@ -271,14 +271,7 @@ class PaymentHub:
                 )
 
     def _wait(self, find: Callable[[], T | None], description: str) -> T:
-        results: list[T] = []
-
-        def is_found() -> bool:
-            results.extend(filter(None, [find()]))
-            return bool(results)
-
-        wait_until(is_found, f"{self.folder} lacks {description}")
-        return results[0]
+        return wait_until(find, f"{self.folder} lacks {description}")
 
     def _get_date(self) -> date:
         return self.business_date or datetime.now(UTC).date()

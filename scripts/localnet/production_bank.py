@@ -3,16 +3,14 @@
 import json
 import random
 import secrets
-import time
 from collections.abc import Callable, Container, Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from localnet.consortium import Party
+from localnet.consortium import SERVICES, Party
 from localnet.errors import ScriptError
 from localnet.gateway import BICS
 from localnet.hub_messages import Customer, generate_customer
@@ -40,14 +38,11 @@ LISTED_BY_BANK: Final = {"bank-a": "Korvexin Minerals", "bank-b": "Tazmerov Avia
 """For each bank, a name that only it lists."""
 LISTED_PERSON: Final = "Ignatz Velmarkt"
 """A further name that both banks list. Its hit is confirmed, which the others' are not."""
-SERVICES: Final = "services"
-"""The name of the `bank run` process."""
 SETUP_RUNS_MAX: Final = 10
 """An approval file can expire on a busy machine, and `bank setup` then writes another."""
 START_S_MAX: Final = 3 * TIMEOUT_S
 """`bank run` starts three services in turn."""
 
-CHECK_RETRIES: Final = 2
 
 _EXIT_WAITING: Final = 3
 _EXITS_WITHOUT_ERROR: Final = (0, 3)
@@ -306,12 +301,11 @@ class ProductionBank:
         def probe() -> tuple[int, bytes]:
             if self._count_announcements() < announcements:
                 return 503, b"`bank run` has not announced that the bank is ready"
-            time.sleep(0.2)
             code, body = http_get(self.fraud_port, "/readyz")
             connected = json.loads(body).get("validators", {}).get("connected", 0)
             return code if connected + stopped_count >= len(self.party.members) else 503, body
 
-        self.party.running[SERVICES].wait_ready(probe, START_S_MAX)
+        self.party.running[SERVICES].wait_ready(probe, START_S_MAX, interval_s=0.25)
 
     def _count_announcements(self) -> int:
         return (self.folder / "bank.log").read_text().count(_READY_LINE)
@@ -351,14 +345,8 @@ class ProductionBank:
         self.run("bank", "backup", f"--to={backups / 'data'}", f"--keys-to={backups / 'keys'}")
 
     def check(self, *options: str) -> str:
-        """Return the output of `bank check`. Raise `ScriptError` if it keeps finding an error.
-
-        On a busy machine, the books service can lag by more than its limit for a moment.
-        """
-        for _ in range(CHECK_RETRIES):
-            self.wait_for_books()
-            with suppress(ScriptError):
-                return self.run("bank", "check", *options, exit_code=_EXITS_WITHOUT_ERROR)
+        """Return the output of `bank check`. Raise `ScriptError` if it finds an error."""
+        self.wait_for_books()
         return self.run("bank", "check", *options, exit_code=_EXITS_WITHOUT_ERROR)
 
     def fetch_balance_minor(self, asset: str = "EUR", account: str = "") -> int:

@@ -28,7 +28,6 @@ CURRENT_PYTHON = sys.executable
 AUDITOR = "auditor"
 """A second observer, so that each release can run one."""
 AUDITOR_ID = 1001
-STOP_SECONDS_MAX = 60.0
 
 
 def find_release_unavailable_reason(commit: str = PREVIOUS_COMMIT) -> str | None:
@@ -160,7 +159,7 @@ class MixedNetwork(LocalNetwork):
         Returns the downtime in seconds.
         """
         start_s = time.monotonic()
-        if (status := self.signal(name, signal.SIGTERM, STOP_SECONDS_MAX)) != 0:
+        if (status := self.signal(name, signal.SIGTERM)) != 0:
             raise ScriptError(f"{name} exited with status {status} after SIGTERM")
         self.python_by_node[name] = python
         self.start(name)

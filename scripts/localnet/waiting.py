@@ -13,7 +13,8 @@ T = TypeVar("T")
 Message: TypeAlias = str | Callable[[], object]
 Errors: TypeAlias = type[Exception] | tuple[type[Exception], ...]
 
-TIMEOUT_S: Final = float(os.environ.get("TALLYSTICK_TEST_TIMEOUT_S", "120"))
+DEFAULT_TIMEOUT_S: Final = 120
+TIMEOUT_S: Final = float(os.environ.get("TALLYSTICK_TEST_TIMEOUT_S", DEFAULT_TIMEOUT_S))
 """How long one step may take on a busy machine. It expires only if something is broken. A wait for
 several steps uses a multiple.
 """

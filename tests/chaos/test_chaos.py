@@ -8,6 +8,8 @@ import pytest
 import chaos
 from localnet.hub_traffic import run_hubs
 
+pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
+
 SEED = 1
 VALIDITY_S = 86_400
 

@@ -25,6 +25,8 @@ from tallystick.network.wire.transactions.queues import BusinessDay, date_to_num
 from tests.production import instant_checks
 from tests.production.instant_checks import pay, read_codes, send
 
+pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
+
 
 class HubOverHttps(PaymentHub):
     def __init__(self, bank, client):

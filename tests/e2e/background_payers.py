@@ -1,16 +1,14 @@
 """Keeps payments flowing during a fault, and checks that the network settles them."""
 
 import asyncio
-import time
 from collections.abc import Sequence
 
 from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
+from localnet.waiting import wait_until_async
 
 NEW_BLOCKS = 10
 """More blocks than can be in flight when a fault begins."""
-STALL_TIMEOUT_S = 45
-"""Ends a test whose network has stalled. It is not a bound on recovery."""
 
 
 class BackgroundPayers:
@@ -37,10 +35,10 @@ class BackgroundPayers:
 async def assert_settles(workload: PaymentClients, reachable: Sequence[str]) -> None:
     """Wait until a payment is final in a block that cannot have been proposed before this call."""
     goal = await asyncio.to_thread(max_height, workload.network, reachable) + NEW_BLOCKS
-    deadline_s = time.monotonic() + STALL_TIMEOUT_S
-    while not workload.settled_at or workload.settled_at[-1][1] < goal:
-        assert time.monotonic() < deadline_s, "the network does not settle"
-        await asyncio.sleep(0.05)
+    await wait_until_async(
+        lambda: workload.settled_at and workload.settled_at[-1][1] >= goal,
+        "the network does not settle",
+    )
 
 
 def max_height(network: LocalNetwork, names: Sequence[str]) -> int:

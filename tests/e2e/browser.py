@@ -8,6 +8,7 @@ import pytest
 from eth_account import Account
 from playwright.sync_api import Browser, Page, expect, sync_playwright
 
+from localnet.waiting import TIMEOUT_S
 from tests.verifier.conftest import chromium
 
 __all__ = ["chromium"]  # fixtures
@@ -16,7 +17,7 @@ AXE = Path(__file__).with_name("axe") / "node_modules" / "axe-core" / "axe.min.j
 PHONE = {"width": 320, "height": 640}
 DESKTOP = {"width": 1280, "height": 900}
 
-expect.set_options(timeout=60_000)  # the default of five seconds is too short on a busy machine
+expect.set_options(timeout=1_000 * TIMEOUT_S)
 
 
 @pytest.fixture(scope="module")

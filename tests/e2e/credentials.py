@@ -6,6 +6,7 @@ import urllib.request
 
 from typer.testing import CliRunner
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.testing import RunningNetwork
 
@@ -18,7 +19,7 @@ def http_get(network: RunningNetwork, server: str, path: str, token: str) -> byt
     handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
     request = urllib.request.Request(entry.url + path, headers={"Authorization": f"Bearer {token}"})
     try:
-        with urllib.request.build_opener(*handlers).open(request, timeout=60) as response:
+        with urllib.request.build_opener(*handlers).open(request, timeout=TIMEOUT_S) as response:
             return bytes(response.read())
     except urllib.error.HTTPError as error:
         with error:

@@ -6,7 +6,6 @@ import secrets
 import shutil
 import subprocess
 import sys
-import time
 from base64 import b64decode
 from functools import cache
 from pathlib import Path
@@ -15,7 +14,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers.conda import install_conda_packages
 from servers.server_folder import ServerDirectory
 from tallystick.testing import free_base_port
@@ -27,7 +26,7 @@ PACKAGES = (
     "kubernetes-helm=4.2.0",
     "etcd=3.4.16",
 )
-DEADLINE_S = 240
+DEADLINE_S = round(2 * TIMEOUT_S)
 CONTROLLERS = "deployment,replicaset,statefulset,job,serviceaccount,garbagecollector,disruption"
 
 
@@ -122,8 +121,10 @@ class ControlPlane:
         )
         probe = [tools / "kubectl", "--kubeconfig", self.kubeconfig, "get", "--raw", "/readyz"]
         wait_until((folder / "apiserver.crt").exists, "no API server", DEADLINE_S)
-        self.wait_for(
-            lambda: not subprocess.run(probe, capture_output=True, check=False).returncode
+        wait_until(
+            lambda: not subprocess.run(probe, capture_output=True, check=False).returncode,
+            timeout_s=DEADLINE_S,
+            interval_s=1,
         )
         options = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0"
         controllers = "*" if with_scheduler else CONTROLLERS
@@ -140,11 +141,3 @@ class ControlPlane:
 
     def list_objects(self, kinds: str, namespace: str) -> list[dict]:
         return json.loads(self.run("kubectl", "get", kinds, "-n", namespace, "-o", "json"))["items"]
-
-    def wait_for(self, condition):
-        """Return the first true result. Each attempt starts a program, so they are spaced out."""
-        deadline_s = time.monotonic() + DEADLINE_S
-        while not (result := condition()):
-            assert time.monotonic() < deadline_s, f"see the logs in {self.kubeconfig.parent}"
-            time.sleep(1)
-        return result

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from typer.testing import CliRunner
 
+from localnet.waiting import wait_until
 from servers import postgres
 from servers.server_folder import ServerDirectory
 from servers.softhsm import MODULE, SoftHsm
@@ -14,7 +15,7 @@ from tallystick import LocalSigner
 from tallystick.__main__ import app
 from tallystick.deploy.founding.node_process import is_node_running
 from tallystick.testing import free_base_port
-from tests.e2e.deployment.ceremony import Ceremony, wait_until
+from tests.e2e.deployment.ceremony import Ceremony
 
 TERMS = {
     "ordinary": "--validator alpha --bank beta:alpha --observer beta",

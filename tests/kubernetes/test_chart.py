@@ -22,7 +22,7 @@ import pytest
 
 import tallystick
 from localnet.network import ChildProcess
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers.softhsm import MODULE, SoftHsm
 from tallystick.deploy.alerts.prometheus_config import ALERTS
 from tallystick.deploy.kubernetes.export import CHART
@@ -294,14 +294,16 @@ def test_install_upgrade_and_uninstall_under_the_restricted_standard(
         with ThreadPoolExecutor() as pool:
             arguments = command, "-n", "bank", "alpha", *list_chart_arguments(out), *options
             helm = pool.submit(cluster.run, "helm", *arguments)
-            hooks = cluster.wait_for(
-                lambda: list_pods("migrate") or (helm.done() and helm.result())
+            hooks = wait_until(
+                lambda: list_pods("migrate") or (helm.done() and helm.result()),
+                timeout_s=DEADLINE_S,
+                interval_s=1,
             )
             assert workloads() == before
             patch = "--subresource=status", "-p", '{"status": {"phase": "Succeeded"}}'
             kubectl("patch", "pod", hooks[0]["metadata"]["name"], *patch)
             helm.result()
-        cluster.wait_for(lambda: not list_pods("migrate"))
+        wait_until(lambda: not list_pods("migrate"), timeout_s=DEADLINE_S, interval_s=1)
 
     generations = "jsonpath={.items[*].metadata.generation}"
     labels = {"pod-security.kubernetes.io/enforce": "restricted"}
@@ -313,7 +315,7 @@ def test_install_upgrade_and_uninstall_under_the_restricted_standard(
     )
 
     deploy("install")
-    cluster.wait_for(lambda: len(list_pods()) == 7)
+    wait_until(lambda: len(list_pods()) == 7, timeout_s=DEADLINE_S, interval_s=1)
     assert "restricted" in kubectl("run", "unrestricted", "--image=none", code=1)
     (claim,) = cluster.list_objects("persistentvolumeclaims", "bank")
     assert claim["spec"]["accessModes"] == ["ReadWriteOncePod"]
@@ -332,12 +334,12 @@ def test_install_upgrade_and_uninstall_under_the_restricted_standard(
         components = sorted(pod["spec"]["containers"][0]["name"] for pod in pods)
         return components == ["books-backup", "gateway", "ledger-backup", "node"]
 
-    cluster.wait_for(has_new_pods)
+    wait_until(has_new_pods, timeout_s=DEADLINE_S, interval_s=1)
     assert len(list_pods("gateway")) == 3
 
     cluster.run("helm", "uninstall", "-n", "bank", "alpha")
     kubectl("delete", "jobs", "--all")
-    cluster.wait_for(lambda: not list_pods())
+    wait_until(lambda: not list_pods(), timeout_s=DEADLINE_S, interval_s=1)
     assert not cluster.list_objects("services,networkpolicies,cronjobs,servicemonitors", "bank")
     (kept,) = cluster.list_objects("persistentvolumeclaims", "bank")
     assert "deletionTimestamp" not in kept["metadata"]
@@ -404,7 +406,7 @@ class PodProcesses:
             connect = HTTPConnection
 
         def probe() -> tuple[int, bytes]:
-            connection = connect("127.0.0.1", port, timeout=30)
+            connection = connect("127.0.0.1", port, timeout=TIMEOUT_S)
             connection.request("GET", "/readyz", headers={"Connection": "close"})
             response = connection.getresponse()
             return response.status, response.read()

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from localnet.network import BUSY_S, wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from tests.e2e.deployment.container_engine import (
     HSM_IMAGE,
     IMAGE,
@@ -22,9 +22,9 @@ from tests.e2e.deployment.container_engine import (
     build_hsm_image,
     project_secrets,
 )
-from tests.e2e.deployment.debian_root import ROOT, TIMEOUT_S, list_checkout_files
+from tests.e2e.deployment.debian_root import BUILD_TIMEOUT_S, ROOT, list_checkout_files
 
-pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
+pytestmark = pytest.mark.timeout(2 * BUILD_TIMEOUT_S)
 
 PORT = 7600
 """The containers have a network namespace of their own, in which every port is free."""
@@ -84,9 +84,9 @@ class Pod:
         self.engine.run("podman", "run", "--detach", *options, IMAGE, name, "run", *args)
         self.servers.append(name)
         try:
-            wait_until(lambda: " stdout " in log.read_text(), f"no output in {log}", BUSY_S)
+            wait_until(lambda: " stdout " in log.read_text(), f"no output in {log}")
             yield
-            self.engine.run("podman", "stop", f"--time={BUSY_S:.0f}", name)
+            self.engine.run("podman", "stop", f"--time={TIMEOUT_S:.0f}", name)
             assert self.engine.run("podman", "wait", name) == "0", log.read_text()
         finally:
             self.engine.run("podman", "rm", "--force", "--time=0", self.servers.pop())

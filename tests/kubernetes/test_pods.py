@@ -158,8 +158,10 @@ class Release:
         old_pods = {pod["metadata"]["uid"] for pod in self.list_pods()}
         self.values["pod"] = self.values.get("pod", {}) | {"annotations": {"release": "next"}}
         self.follow_guide(3)
-        self.worker.cluster.wait_for(
-            lambda: old_pods.isdisjoint(pod["metadata"]["uid"] for pod in self.list_pods())
+        wait_until(
+            lambda: old_pods.isdisjoint(pod["metadata"]["uid"] for pod in self.list_pods()),
+            timeout_s=DEADLINE_S,
+            interval_s=1,
         )
         for pod in self.list_pods():
             name, (status,) = pod["metadata"]["name"], pod["status"]["containerStatuses"]
@@ -298,7 +300,7 @@ def test_chart_settles_payments_through_an_upgrade_and_backs_up(network, worker,
             hubs.pay(a, b, 1_00)
             hubs.pay(b, a, 3_00)
             rounds += 1
-            time.sleep(1)
+            time.sleep(1)  # paces the load
         upgrade.result()
 
         single.upgrade()  # the only machine has no room for a second pod of any service

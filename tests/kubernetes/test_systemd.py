@@ -14,9 +14,9 @@ from tallystick import LocalSigner
 from tests.e2e.deployment import debian_root
 from tests.e2e.deployment.booted_system import boot_system
 from tests.e2e.deployment.container_engine import IMAGE
-from tests.e2e.deployment.debian_root import ROOT, TIMEOUT_S
+from tests.e2e.deployment.debian_root import BUILD_TIMEOUT_S, ROOT
 
-pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
+pytestmark = pytest.mark.timeout(2 * BUILD_TIMEOUT_S)
 
 PACKAGES = "curl dbus postgresql procps systemd systemd-sysv"
 CLONE, HOME = "/srv/tallystick", "/var/lib/tallystick"

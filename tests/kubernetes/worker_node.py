@@ -12,12 +12,13 @@ from pathlib import Path
 
 import pytest
 
+from localnet.waiting import wait_until
 from servers.conda import install_conda_packages
 from servers.server_folder import ServerDirectory
 from tests.e2e.deployment.confinement import enter_private_network, read_own_cgroups, run_confined
 from tests.e2e.deployment.container_engine import BASE, Engine
 from tests.e2e.deployment.debian_root import require_programs
-from tests.kubernetes.cluster import VERSION, ControlPlane, install_tools
+from tests.kubernetes.cluster import DEADLINE_S, VERSION, ControlPlane, install_tools
 
 ADDRESS = "10.77.0.1"
 """The address of the worker, of the test's own processes, and of every load balancer."""
@@ -97,7 +98,7 @@ class WorkerNode:
             assert process.poll() is None, self.describe()
             return " Ready " in self.cluster.run("kubectl", "get", "nodes")
 
-        self.cluster.wait_for(is_ready)
+        wait_until(is_ready, timeout_s=DEADLINE_S, interval_s=1)
 
     def describe(self) -> str:
         """Return the pods' states and the end of every log."""

@@ -2,6 +2,7 @@
 
 from typing import TYPE_CHECKING
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import RestrictionFlag
 from tests.lifecycle import drafts
 from tests.lifecycle.histories import ASSET, Action
@@ -10,8 +11,6 @@ from tests.lifecycle.views import Account, Payment, format_decimal
 if TYPE_CHECKING:
     from tests.lifecycle.harness import LifecycleHarness
     from tests.lifecycle.senders import Sender
-
-WAIT_S = 90
 
 
 def perform_action(
@@ -77,7 +76,7 @@ def _end_pending(
                 payment.payer.id, format_decimal(order.in_return), ASSET
             )
     if action in ("expire", "fund", "offset"):
-        reviewer.wait_for_outcome(reference, timeout_s=WAIT_S)
+        reviewer.wait_for_outcome(reference, timeout_s=TIMEOUT_S)
 
 
 def _restrict(

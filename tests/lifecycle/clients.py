@@ -17,6 +17,7 @@ from web3 import Web3
 
 import javascript
 import tallystick.web3
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.ids import AccountId
@@ -26,7 +27,7 @@ from tallystick.services.relay.event_reader import EventFilter, read_events_afte
 from tallystick.testing import free_base_port
 from tests.books.page_client import PageClient
 from tests.books.process import start_process, stop_process
-from tests.lifecycle.harness import TIMEOUT_S, LifecycleHarness, Site, open_site_books, wait_until
+from tests.lifecycle.harness import LifecycleHarness, Site, open_site_books
 from tests.lifecycle.histories import ASSET
 from tests.lifecycle.views import Account
 

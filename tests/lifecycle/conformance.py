@@ -21,7 +21,6 @@ from tests.lifecycle.harness import ISSUER, PAYEE_BANK, PAYER_BANK, LifecycleHar
 from tests.lifecycle.histories import History
 from tests.lifecycle.readers import READERS, http_books_balance
 from tests.lifecycle.senders import CliSender, Erc20Sender, HttpSender, NpmSender, SdkSender, Sender
-from tests.wallet_timeouts import extend_timeouts
 
 Senders = Mapping[str, type[Sender]]
 
@@ -41,7 +40,6 @@ READER_SENDER = "sdk"
 def run_histories(folder: Path, histories: Sequence[History]) -> Iterator[LifecycleHarness]:
     """Start a network in `folder`, and play every history through every sender that supports it."""
     with ExitStack() as stack:
-        extend_timeouts(stack)
         parameters = Parameters(window_ms=1_000)
         net = stack.enter_context(running_network(folder, 1, "pbft", parameters, latest_level=True))
         files, keys = LocalNetwork(folder), folder / "books" / "keys"

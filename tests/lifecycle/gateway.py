@@ -6,11 +6,11 @@ every message, and its responses are pacs.002 and camt.029 files.
 
 import asyncio
 import shutil
-from contextlib import suppress
 from pathlib import Path
 from typing import ClassVar
 
 from localnet.gateway import LocalGateway
+from localnet.waiting import wait_until_async
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.config import load_config
@@ -112,21 +112,16 @@ def _create_template_gateway(harness: LifecycleHarness) -> Path:
         database, stopping = open_books(config, gateway.books), asyncio.Event()
         books = Books(database, site.file.genesis)
         follow_task = asyncio.create_task(follow(config, database, stopping))
-        await _wait_for_height(books, height)
+        await wait_until_async(
+            lambda: books.run_query(lambda snapshot: snapshot.as_of.height >= height),
+            ignoring=Refused,  # the books have no block yet
+        )
         stopping.set()
         await follow_task
         await database.close()
 
     harness.run(catch_up())
     return gateway.folder
-
-
-async def _wait_for_height(books: Books, height: int) -> None:
-    while True:
-        with suppress(Refused):  # the books have no block yet
-            if await books.run_query(lambda snapshot: snapshot.as_of.height) >= height:
-                return
-        await asyncio.sleep(0.05)
 
 
 def _create_gateway_dir(harness: LifecycleHarness, payee: bytes) -> Path:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-import time
 import uuid
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import ExitStack
@@ -15,6 +14,7 @@ from typer.testing import CliRunner, Result
 
 from localnet.bulk_client import load_root_signer
 from localnet.network import BOOKS, LocalNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
 from tallystick.network.proofs.state_records import ProvenRecord
@@ -31,6 +31,7 @@ from tallystick.wallet.transport.network_file import NetworkFile
 from tests.lifecycle.actions import lift_restrictions, perform_action
 from tests.lifecycle.histories import ASSET, POLICY, History, received_steps
 from tests.lifecycle.views import Account, Payment, format_decimal
+from tests.replication import allow_lag, wait_until_replicated
 from tests.security.raw_client import RawHttpsClient
 
 if TYPE_CHECKING:
@@ -44,7 +45,6 @@ PAYER_BANK, PAYEE_BANK, ISSUER = "bank-a", "bank-b", "central-bank"
 MARKER_ASSET = "EUR"
 """Each account that is read finally receives one cent of it. A stream is complete at that entry,
 and a reader that stops earlier never reaches it."""
-TIMEOUT_S = 90
 
 
 class Site:
@@ -200,6 +200,7 @@ class LifecycleHarness:
         """The days on which the payments were made: two if the test runs over midnight."""
         return sorted({self._first_day, self._last_day})
 
+    @allow_lag()  # holds expire within seconds, so each round waits only once
     def run_histories(
         self,
         histories: Sequence[History],
@@ -255,7 +256,7 @@ class LifecycleHarness:
                 [candidate for read_payment in read_payments for candidate in read_payment.accounts]
             )
         )
-        self.wait_for_books(self.height)
+        wait_until_replicated()
         self._last_day = datetime.now(UTC).date()
 
     def _run_round(self, plan: list[tuple[str, History]]) -> None:
@@ -265,7 +266,7 @@ class LifecycleHarness:
             for action in history.before:
                 perform_action(self, action, sender, payment)
             payment.response = sender.send(payment)
-        self.wait_for_ledger()
+        wait_until_replicated()
         for name, history in reversed(plan):
             for action in history.actions:
                 perform_action(self, action, self.senders[name], self.payments[name, history.name])
@@ -280,7 +281,7 @@ class LifecycleHarness:
     ) -> list[Payment]:
         """Open and fund the accounts of each history. A `shared_payer` is not funded."""
         payments = self._runner.run(self._open_accounts(histories, shared_payer))
-        self.wait_for_ledger()
+        wait_until_replicated()
         accounts = {account for payment in payments for account in payment.accounts}
         for site in self.sites.values():
             site.register_accounts(list(accounts - {shared_payer}))
@@ -349,27 +350,6 @@ class LifecycleHarness:
             outcomes = await _gather_in_turns(issues)
         assert all(outcomes)
         return max(outcome.height for outcome in outcomes)
-
-    def wait_for_ledger(self) -> None:
-        """Wait until every bank's books have each block that any bank's node has now."""
-        statuses = (json.loads(self.get_from_node("/v1/status", bank)) for bank in self.sites)
-        self.wait_for_books(max(status["height"] for status in statuses))
-
-    def wait_for_books(self, height: int) -> None:
-        """Wait until every bank's books, and thus its node, have block `height`."""
-
-        def fetch_height(bank: str) -> int:
-            return json.loads(self.get_from_books("/v1/status", bank))["height"]
-
-        wait_until(lambda: min(map(fetch_height, self.sites)) >= height)
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    """Poll a server's state until the condition holds."""
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s, "the condition never held"
-        time.sleep(0.05)
 
 
 async def _fetch_account_record(wallet: Wallet, account: AccountId) -> ProvenRecord:

@@ -21,6 +21,7 @@ from typer.testing import CliRunner
 from web3 import Web3
 from web3.exceptions import TransactionNotFound
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import receipt_from_bytes, verify_receipt
 from tallystick.__main__ import app
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
@@ -41,7 +42,7 @@ from tests.lifecycle.clients import (
     fetch_webhook_events,
     open_browser_session,
 )
-from tests.lifecycle.harness import MARKER_ASSET, TIMEOUT_S, LifecycleHarness
+from tests.lifecycle.harness import MARKER_ASSET, LifecycleHarness
 from tests.lifecycle.histories import ASSET
 from tests.lifecycle.senders import CliSender, HttpSender, NpmSender
 from tests.lifecycle.views import (
@@ -55,6 +56,7 @@ from tests.lifecycle.views import (
     Verdict,
     parse_minor,
 )
+from tests.replication import wait_until_replicated
 from tests.unit.services.iso.statements import WRITER, parse_page
 
 
@@ -372,7 +374,7 @@ def proven_statement(harness: LifecycleHarness, account: Account) -> tuple[int, 
     wallet, database = harness.get_wallet(account), harness.get_books(account.bank).database
     records = harness.opening_records[account.id], wallet.record(f"account/{account.id.hex()}")
     first, last = (proof_record.block.header.height for proof_record in records)
-    harness.wait_for_books(last)
+    wait_until_replicated()
     harness.run(database.write_durably(enable_proofs, account.id, records[1].block.header.time_ms))
     for record in records:
         harness.run(database.write_durably(store_proof, record))

@@ -1,7 +1,6 @@
 """Bank A loses its store, and stays down until the validators have pruned what its backup lacks."""
 
 import signal
-import time
 from typing import NamedTuple
 
 import pytest
@@ -56,11 +55,11 @@ def restore_old_backup(network: OperatedNetwork) -> Outage:
 
 
 def wait_until_pruned(party: Party, height: int) -> None:
-    def has_pruned() -> bool:
-        time.sleep(0.5)
-        return party.fetch_status()["first"] > height
-
-    wait_until(has_pruned, f"{party.name} has block {height}", 3 * VALIDITY_S + TIMEOUT_S)
+    wait_until(
+        lambda: party.fetch_status()["first"] > height,
+        f"{party.name} has block {height}",
+        3 * VALIDITY_S + TIMEOUT_S,
+    )
 
 
 def resend_during_gap(network: OperatedNetwork, outage: Outage) -> None:

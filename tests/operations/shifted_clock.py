@@ -51,9 +51,8 @@ def advance_clock(target: datetime) -> None:
 
 def wait_for_current_block(party: Party) -> None:
     now_ms = time.time() * 1_000
-
-    def is_current() -> bool:
-        time.sleep(0.5)
-        return party.status(BOOKS)["time_ms"] >= now_ms
-
-    wait_until(is_current, f"the books of {party.name} have no current block", 2 * TIMEOUT_S)
+    wait_until(
+        lambda: party.status(BOOKS)["time_ms"] >= now_ms,
+        f"the books of {party.name} have no current block",
+        2 * TIMEOUT_S,
+    )

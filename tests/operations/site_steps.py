@@ -10,10 +10,10 @@ from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from localnet.consortium import SPARE_ID_MIN, Party, run_concurrently
+from localnet.consortium import SERVICES, SPARE_ID_MIN, Party, run_concurrently
 from localnet.network import BOOKS, run_tallystick
 from localnet.production import OPENING_BALANCE
-from localnet.production_bank import SERVICES, ProductionBank
+from localnet.production_bank import ProductionBank
 from localnet.root_key_safe import RootKeySafe
 from localnet.waiting import TIMEOUT_S, wait_until
 from servers.softhsm import SoftHsm

@@ -17,6 +17,8 @@ pytest.register_assert_rewrite(
 from tests.operations import gap_steps, message_steps, site_steps  # noqa: E402
 from tests.operations.operated_network import OperatedNetwork, operate_network  # noqa: E402
 
+pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
+
 
 @pytest.fixture
 def network(tmp_path) -> Iterator[OperatedNetwork]:

@@ -26,6 +26,8 @@ from localnet.releases import find_release_unavailable_reason, unpack_previous_r
 from tallystick.deploy.sandbox.founding import format_toml
 from tests.fork_server import ForkServer
 
+pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
+
 COMMIT, VERSION, OLD_LEVEL, NEW_LEVEL = "38c6d2d", "0.4.0", 8, 9
 NEW_SETTINGS = ("four_eyes", "payers", "treasurers", "readers", "instant")
 NEW_FEATURES = "four_eyes = true\ninstant = true\n"
@@ -81,7 +83,7 @@ class Upgrade:
     def upgrade_nodes(self) -> None:
         for party in self.validators:
             party.python = sys.executable
-            assert party.signal(party.name, signal.SIGTERM, 60) == 0
+            assert party.signal(party.name, signal.SIGTERM) == 0
             party.start(party.name)
             party.wait_ready(party.name)
             self.pay(f"node of {party.name}", ["Invoice"])

@@ -37,6 +37,8 @@ from tests.operations.shifted_clock import (
 )
 from tests.operations.site_steps import start_services, stop_services
 
+pytestmark = pytest.mark.allow_lag
+
 GUIDE = Path(__file__).resolve().parents[2] / "docs/operations/run-a-bank.md"
 ZONE = ZoneInfo("Europe/Berlin")
 VISIT_COUNT, INTERVAL = 7, timedelta(days=57)

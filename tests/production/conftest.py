@@ -15,6 +15,8 @@ from typing import NamedTuple
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
+
 pytest.register_assert_rewrite(
     *(f"tests.lifecycle.{name}" for name in ("actions", "conformance", "readers", "senders")),
     *(f"tests.production.{name}" for name in ("hub_sender", "instant_checks", "lifecycle_run")),
@@ -28,12 +30,11 @@ from tests.lifecycle.harness import LifecycleHarness  # noqa: E402
 from tests.production.lifecycle_run import play_histories, start_webhook_receiver  # noqa: E402
 from tests.production.rejected_file import RejectedFile, pay_unfunded_file  # noqa: E402
 from tests.selection import get_parameters, group_by_function, select_for_ci  # noqa: E402
-from tests.wallet_timeouts import extend_timeouts  # noqa: E402
 
 FORMS = PRODUCTION_FORMS
 ONLY_FORM = os.environ.get("TALLYSTICK_TEST_FORM")
 WAITS_FOR_PRUNING = os.environ.get("TALLYSTICK_TEST_PRUNING") != "no"
-TIMEOUT_S = 2_400
+TEST_TIMEOUT_S = 20 * TIMEOUT_S
 """The first test of each form also founds the network, and waits until it has pruned."""
 
 
@@ -59,7 +60,7 @@ def pytest_collection_modifyitems(
         key=lambda item: (FORMS.index(get_form(item)), "harness" in item.fixturenames),
     )
     for index, item in zip(positions, own_items, strict=True):
-        item.add_marker(pytest.mark.timeout(TIMEOUT_S))
+        item.add_marker(pytest.mark.timeout(TEST_TIMEOUT_S))
         items[index] = item
     if ONLY_FORM:
         omitted = {item for item in own_items if get_form(item) != ONLY_FORM}
@@ -98,7 +99,6 @@ def deployment(
     ]
     with ExitStack() as stack:
         stack.callback(network.stop)
-        extend_timeouts(stack)
         with pytest.MonkeyPatch.context() as patch:  # `fork_commands` starts after this fixture
             patch.setattr(subprocess, "_fork_exec", fork_server.fork_exec)
             patch.setattr(subprocess, "_USE_POSIX_SPAWN", False)

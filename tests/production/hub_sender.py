@@ -19,6 +19,7 @@ from tests.lifecycle.harness import ISSUER, PAYEE_BANK, PAYER_BANK, LifecycleHar
 from tests.lifecycle.histories import ASSET, History
 from tests.lifecycle.senders import Sender
 from tests.lifecycle.views import Account, Outcome, Payment, format_decimal
+from tests.replication import wait_until_replicated
 
 SETTLEMENT_TIER = 3
 
@@ -95,9 +96,9 @@ class HubSender(Sender):
             harness.sites[PAYEE_BANK].appoint_settlement_account(payment.payees[0].id)
         for action in history.before:
             perform_action(harness, action, self, payment)
-        harness.wait_for_ledger()
+        wait_until_replicated()
         payment.response = self.send(payment)
-        harness.wait_for_ledger()
+        wait_until_replicated()
         for action in history.actions:
             perform_action(harness, action, self, payment)
         self.payer_bank.hub.wait_for_status(self.orders[history.name])
@@ -108,7 +109,7 @@ class HubSender(Sender):
             lift_restriction(harness, self.account)
 
     def _fetch_balance(self) -> int:
-        self.harness.wait_for_ledger()
+        wait_until_replicated()
         return self.harness.reviewer.balance(self.account.id, confirmed=True).minor.get(ASSET, 0)
 
     def send(self, payment: Payment) -> Outcome:

@@ -61,7 +61,6 @@ def test_limit_holds_payment_until_a_reviewer_decides(production: ProductionNetw
     denied = send_and_decide("10000.01", "deny")
     assert hub.wait_for_status(denied) == Status("RJCT", "MS03")
     assert hub.pay(debtor, creditor, "1000.00")[1] == SETTLED
-    payer.wait_for_books()
     released = send_and_decide("0.01", "release")
     assert hub.wait_for_status(released) == SETTLED
     payee.hub.wait_for_incoming(released)

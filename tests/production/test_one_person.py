@@ -37,7 +37,6 @@ def test_two_reviewers_lift_a_block(production):
             FIRST
         ] * 2
         assert omar.lift(account, reference=reference)
-    bank.wait_for_books()
 
 
 def test_two_reviewers_link_to_a_frozen_customer_and_undo_it(production):

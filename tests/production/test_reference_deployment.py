@@ -104,7 +104,6 @@ def test_customer_is_onboarded_and_paid_with_delegated_keys(production: Producti
     payer, payee = production.banks
     creditor = payee.hub.new_customer("Corner Shop")
     account, _ = payee.open_customer_account(creditor.name, creditor.iban)
-    payer.wait_for_books()
     payer.run("payees", "add", creditor.name, account, "--iban", creditor.iban, "--as", "payees")
     order, status = payer.hub.pay(payer.hub.new_customer(), creditor, "12.50")
     assert status == Status("ACSC")

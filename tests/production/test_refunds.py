@@ -19,7 +19,6 @@ def test_refunds_and_return_never_exceed_the_payment(production, monkeypatch):
     payer, payee = production.banks
     shop = payee.hub.new_customer("Harbour Bakery")
     account, signer = payee.open_customer_account(shop.name, shop.iban)
-    payer.wait_for_books()
     payer.run("payees", "add", shop.name, account, "--iban", shop.iban, "--as", "payees")
     orders = [payer.hub.send(payer.hub.new_customer(), shop, "10.00") for _ in range(2)]
 

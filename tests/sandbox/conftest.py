@@ -9,9 +9,9 @@ import shutil
 import pytest
 
 from localnet.network import find_free_ports
+from localnet.waiting import TIMEOUT_S
 from tallystick.deploy.sandbox.layout import PORT_COUNT, Sandbox
 from tests.sandbox.sandbox_process import SandboxProcess
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 
 @pytest.fixture(scope="session")
@@ -40,4 +40,4 @@ def sandbox(sandbox_process, initial_outbox):
 
 
 def pytest_itemcollected(item):
-    item.add_marker(pytest.mark.timeout(900))  # any test may be the one that founds the sandbox
+    item.add_marker(pytest.mark.timeout(8 * TIMEOUT_S))  # any test may found the sandbox

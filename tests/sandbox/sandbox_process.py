@@ -9,15 +9,33 @@ from pathlib import Path
 
 from typer.testing import CliRunner
 
+from localnet.network import BOOKS, LocalNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick.__main__ import app
+from tallystick.deploy.sandbox.layout import PARTIES
+from tests.replication import forget_network, track_network
 
 PATH = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
-TIMEOUT_S = 120
+
+
+class SandboxParty(LocalNetwork):
+    """One party's node and books service, which the sandbox's process runs."""
+
+    def list_replicas(self):
+        return ["node", BOOKS]
+
+    def get_endpoint(self, name):
+        entry = self.document["books" if name == BOOKS else "endpoints"][0]
+        return entry["url"], self.folder / entry["certificate"]
+
+    def token(self, principal):
+        return super().token(BOOKS)
 
 
 class SandboxProcess:
     def __init__(self, home):
         self.home = home
+        self.parties = [SandboxParty(home / "sandbox" / name) for name in PARTIES]
         self.output = ""
 
     def start(self, *options):
@@ -38,8 +56,12 @@ class SandboxProcess:
             line = self.process.stdout.readline()
             assert line, (self.home / "sandbox.log").read_text()
             self.output += line
+        for party in self.parties:
+            track_network(party)
 
     def stop(self):
+        for party in self.parties:
+            forget_network(party)
         self.process.send_signal(signal.SIGINT)
         try:
             self.process.communicate(timeout=TIMEOUT_S)

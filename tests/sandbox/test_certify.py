@@ -17,7 +17,7 @@ from types import ModuleType
 import pytest
 from typer.testing import CliRunner
 
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import WalletError
 from tallystick.__main__ import app
 from tallystick.deploy.sandbox.certify.proxy import FaultProxy
@@ -27,7 +27,6 @@ from tallystick.hub.samples import CREDITOR, DEBTOR
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/hub.py"
 SOURCE = EXAMPLE.read_text()
-TIMEOUT_S = 120
 
 SEND = "reports = client.send(message)"
 ON_LOST_RESPONSE = f"{SEND}\n        except hub.StatusUnknown:\n            "

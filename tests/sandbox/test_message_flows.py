@@ -49,7 +49,7 @@ class Recorder:
     def ask(self, title, request):
         self.begin(title)
         self.show(f"The hub sends a {request.type}", request)
-        return wait_until(lambda: self.client.send(request), "no response", 120)
+        return wait_until(lambda: self.client.send(request), "no response")
 
     def fetch(self, payment, kind, message_type):
         def find_messages():
@@ -60,7 +60,7 @@ class Recorder:
                 entry for entry in self.delivered if (entry.uetr, entry.kind, entry.type) == key
             ]
 
-        message = wait_until(find_messages, f"no {message_type} in {kind}", 120)[0]
+        message = wait_until(find_messages, f"no {message_type} in {kind}")[0]
         return self.show(f"The outbox delivers a {message_type} of the kind `{kind}`", message)
 
 

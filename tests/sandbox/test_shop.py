@@ -11,7 +11,6 @@ import sqlite3
 import subprocess
 import sys
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -20,6 +19,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Browser, Error
 
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import BlockingWallet, Entry
 from tallystick.deploy.sandbox.layout import Sandbox
 from tallystick.testing import free_base_port
@@ -118,24 +118,25 @@ class Customer:
 
     def __init__(self, browser: Browser, port: int, exit_codes: list[int]) -> None:
         self._browser, self._port, self._exit_codes = browser, port, exit_codes
-        self._deadline_s = time.monotonic() + 600
 
     def visit_until(self, heading: str, order: str = "", button: str = "") -> tuple[str, str]:
         """Return the order's URL and payment link once its page has the heading."""
-        last_result = "the shop never listened"
-        while time.monotonic() < self._deadline_s:
+        last_result = "no page"
+
+        def find_page() -> tuple[str, str] | None:
+            nonlocal last_result
             assert set(self._exit_codes) <= {9}, "the shop failed by itself"
-            if self._is_shop_listening():
-                try:
-                    last_result, url, link = self._visit(order, button)
-                except Error as error:
-                    last_result = error.message
-                else:
-                    if heading in last_result:
-                        return url, link
-            time.sleep(0.5)
-        raise AssertionError(
-            f"no page said {heading!r} after {len(self._exit_codes)} crashes: {last_result}"
+            if not self._is_shop_listening():
+                return None
+            last_result, url, link = self._visit(order, button)
+            return (url, link) if heading in last_result else None
+
+        return wait_until(
+            find_page,
+            lambda: f"no {heading!r} after {len(self._exit_codes)} crashes: {last_result}",
+            5 * TIMEOUT_S,
+            ignoring=Error,
+            interval_s=0.5,
         )
 
     def _is_shop_listening(self) -> bool:

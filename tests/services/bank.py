@@ -12,13 +12,11 @@ from dataclasses import dataclass, field
 import aiohttp
 from aiohttp import web
 
+from localnet.waiting import wait_until_async
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.services.books.api.etag_responses import HEIGHT_HEADER
 from tallystick.testing import RunningNetwork
 from tallystick.wallet.core.outcomes import Settled
-
-RECOVERY_S = 60.0
-"""The time allowed for full recovery."""
 
 
 @dataclass
@@ -62,9 +60,8 @@ class Bank:
             await asyncio.gather(
                 pay_task, self._upload_references(books, pay_task), self._ask(books)
             )
-            async with asyncio.timeout(RECOVERY_S):
-                while len(self.streamed_ids) < len(self.paid) or set(self.told) < self.paid.keys():
-                    await asyncio.sleep(0.05)
+            await wait_until_async(lambda: len(self.streamed_ids) >= len(self.paid))
+            await wait_until_async(lambda: set(self.told) >= self.paid.keys())
             stream_task.cancel()
 
     async def _pay_continuously(self) -> None:
@@ -81,7 +78,7 @@ class Bank:
         """Upload references until all are acknowledged, retrying after every 503."""
         account = self.network.account("bank-a").hex()
         while not pay_task.done() or self.paid.keys() - self.confirmed:
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.05)  # paces the load
             if not (pending_ids := [*(self.paid.keys() - self.confirmed)][:100]):
                 continue
             references = [
@@ -101,7 +98,7 @@ class Bank:
                 assert response.status in (200, 503), await response.text()
                 if response.status == 200 and int(response.headers[HEIGHT_HEADER]) < min_height:
                     self.stale_reads.append((min_height, int(response.headers[HEIGHT_HEADER])))
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.05)  # paces the load
 
     async def _consume_stream(self, books: aiohttp.ClientSession) -> None:
         """Consume the stream over a single connection for the whole test."""

@@ -20,7 +20,7 @@ import pytest
 
 from localnet.bulk_client import load_root_signer
 from localnet.network import BOOKS, LocalNetwork, tallystick_command
-from localnet.waiting import TIMEOUT_S, wait_until
+from localnet.waiting import TIMEOUT_S, wait_until, wait_until_async
 from servers import haproxy, nginx
 from servers.haproxy import Balancer
 from servers.nginx import NginxServer
@@ -30,6 +30,8 @@ from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Outcome, Settled
 from tallystick.wallet.errors import NotTaken
 from tallystick.wallet.keys.signers import LocalSigner
+
+pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
 PAYERS = 4
 
@@ -104,8 +106,7 @@ async def test_node_kills_under_load_lose_no_payment(
         for victim in (leader, follower):
             target_count = len(outcomes) + 20
             await asyncio.to_thread(network.kill, victim)
-            while len(outcomes) < target_count:
-                await asyncio.sleep(0.05)
+            await wait_until_async(lambda count=target_count: len(outcomes) >= count)
             await asyncio.to_thread(network.start, victim)
             await asyncio.to_thread(network.wait_ready, victim)
             await asyncio.to_thread(
@@ -263,7 +264,9 @@ class Browser:
         self, method: str, path: str, form: dict[str, str] | None = None, **headers: str
     ) -> tuple[http.client.HTTPResponse, bytes]:
         context = ssl.create_default_context(cafile=str(self.certificate))
-        client = http.client.HTTPSConnection("localhost", self.port, timeout=20, context=context)
+        client = http.client.HTTPSConnection(
+            "localhost", self.port, timeout=TIMEOUT_S, context=context
+        )
         request_headers = {"Accept-Encoding": self.encodings, "Accept": "text/html"} | headers
         if self.cookies:
             request_headers["Cookie"] = "; ".join(
@@ -355,7 +358,7 @@ async def test_surviving_nodes_serve_reads_without_quorum(
         rows = control.fetch_server_stats()
         return all(row["status"] == "DOWN" for row in rows if row["pxname"] == "nodes-ready")
 
-    await asyncio.to_thread(wait_until, are_all_unready, "some stay ready", TIMEOUT_S)
+    await asyncio.to_thread(wait_until, are_all_unready, "some stay ready")
     async with external_banks.open_wallet("bank-a") as wallet:
         assert (await wallet.balance()).height > 0
 

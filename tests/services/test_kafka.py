@@ -69,7 +69,7 @@ class GrowingBooks:
             await database.write(initialize_books, self.fake_ledger.genesis)
             for block in self.fake_ledger.blocks:
                 await database.write(writer.write, [block])
-                await asyncio.sleep(pause_s)
+                await asyncio.sleep(pause_s)  # paces the load
             await database.close()
 
         asyncio.run(write_blocks())
@@ -135,7 +135,7 @@ def test_events_arrive_once_in_order_despite_crashes(
         if number in (1, 3):
             kill_broker(broker)
             start_broker(broker.kept)
-            sleep(rng.uniform(0.0, 2.0))
+            sleep(rng.uniform(0.0, 2.0))  # crash at a random moment
         process.kill()
         process.wait()
     indexer.join()

@@ -195,4 +195,4 @@ async def test_network_and_known_tokens_survive_issuer_outage(
         lambda: network.fetch_metrics(name)[silence_metric] > 0, "nobody notices the silence", 30.0
     )
     height = network.status(name)["height"]
-    wait_until(lambda: network.status(name)["height"] > height, "no blocks any more", 30.0)
+    wait_until(lambda: network.status(name)["height"] > height, "no blocks any more")

@@ -45,7 +45,7 @@ def test_collector_receiver_accepts_a_token_and_compressed_spans(monkeypatch, tm
         stdout=device,
     ) as viewer:
         try:
-            wait_until(is_listening, "the receiver does not listen", 60)
+            wait_until(is_listening, "the receiver does not listen")
             with export_traces("gateway"):
                 with tracing.trace_payments("settlement", {b"1": TRACEPARENT, b"2": ""}):
                     pass

@@ -15,7 +15,7 @@ import pytest
 import trustme
 from sqlalchemy import Connection, inspect, select
 
-from localnet.waiting import wait_until
+from localnet.waiting import wait_until, wait_until_async
 from servers import patroni
 from servers.patroni import PatroniCluster
 from servers.server_folder import ServerDirectory
@@ -27,7 +27,9 @@ from tallystick.services.db.connections import Database, SqliteDatabase, open_da
 from tallystick.services.db.postgres_hosts import connect
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tests.books.process import BooksProcess
-from tests.services.bank import RECOVERY_S, Bank
+from tests.services.bank import Bank
+
+pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
 HEIGHT_QUERY = "select height from generations where state = 'current'"
 
@@ -167,21 +169,22 @@ def restart_beside_zombie(cluster: PatroniCluster) -> None:
 async def wait_for_progress(bank: Bank, workload_task: asyncio.Task[None]) -> None:
     """Wait until payments made after this call have their references stored."""
     paid_count = len(bank.paid)
-    async with asyncio.timeout(RECOVERY_S):
-        while len(bank.confirmed) < paid_count + 3:
-            if workload_task.done():
-                workload_task.result()
-            await asyncio.sleep(0.05)
+
+    def has_progressed() -> bool:
+        if workload_task.done():
+            workload_task.result()
+        return len(bank.confirmed) >= paid_count + 3
+
+    await wait_until_async(has_progressed)
 
 
 async def wait_for_same_height(first: Database, second: Database, min_height: int) -> None:
     """Wait until both databases have reached the last block."""
-    async with asyncio.timeout(RECOVERY_S):
-        while True:
-            heights = [await database.read(read_height) for database in (first, second)]
-            if heights[0] == heights[1] >= min_height:
-                return
-            await asyncio.sleep(0.1)
+
+    async def have_same_height() -> bool:
+        return await first.read(read_height) == await second.read(read_height) >= min_height
+
+    await wait_until_async(have_same_height)
 
 
 def read_height(connection: Connection) -> int:

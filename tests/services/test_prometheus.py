@@ -116,7 +116,7 @@ def test_every_server_is_scraped_over_tls(monitored_network: MonitoredNetwork) -
             sample["metric"]["node"] for sample in monitored_network.monitoring.query("up == 1")
         }
 
-    wait_until(lambda: list_servers_up() == all_servers, "somebody is not scraped", 40.0)
+    wait_until(lambda: list_servers_up() == all_servers, "somebody is not scraped")
 
 
 def test_token_expiring_within_30_days_raises_alert(monitored_network: MonitoredNetwork) -> None:

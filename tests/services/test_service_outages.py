@@ -12,6 +12,8 @@ import local_services
 from demos.backend import SERVICES
 from tests import forked_demo
 
+pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
+
 ROOT = Path(__file__).resolve().parent.parent.parent
 PAGE = ROOT / "docs/operations/external-services.md"
 

@@ -19,7 +19,6 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.testing import RunningNetwork, running_network
 from tests.books.page_client import PageClient, PageResponse
 from tests.security.raw_client import RawHttpsClient
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 LIMITS = {"one_payment": "500.00", "in_24_hours": "5000.00", "people_decide": "5000.00"}
 

@@ -182,9 +182,8 @@ def test_feed_books_accept_only_the_real_settlement_account_of_another_bank(
         network.open_account("bank-a", network.signer("bank-a")) for _ in range(2)
     )
     with network.blocking_wallet("bank-a") as root:
-        assignment = root.assign_bank_role("settlement-account", settlement)
+        assert root.assign_bank_role("settlement-account", settlement)
     network.start_books("bank-b")
-    network._wait_until_replicated(assignment)
 
     async def list_bank(account: bytes) -> AddedPayees:
         entry = {"name": "Example Savings", "bic": "BANKDEFF", "account": account.hex()}

@@ -12,6 +12,7 @@ from tallystick.network.wire.genesis import Parameters
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.commands import run_documented_command
+from tests.replication import allow_lag
 from tests.security.raw_client import RawHttpsClient
 
 pytestmark = pytest.mark.timeout(900)
@@ -60,7 +61,7 @@ def test_restored_books_catch_up_or_continue_from_a_signed_base_state(
         network.start_books("bank-b")
         network.fund(network.account("bank-a"), "100.00")
         with network.blocking_wallet("bank-a") as payer:
-            network._wait_until_replicated(payer.pay(account, "1.25", "USD"))
+            payer.pay(account, "1.25", "USD")
             body = json.dumps({"account": account.hex(), "reason": "Unusual payer"}).encode()
             case = books.call(
                 "POST", "/v1/cases", body, token, {"Content-Type": "application/json"}
@@ -69,8 +70,9 @@ def test_restored_books_catch_up_or_continue_from_a_signed_base_state(
             backup = json.loads(
                 run_documented_command(f"tallystick books backup {CONFIG} --to backups --json")
             )
-            payment = network._wait_until_replicated(payer.pay(account, "2.50", "USD"))
+            payment = payer.pay(account, "2.50", "USD")
 
+        @allow_lag()
         def restore_backup() -> None:
             network.stop_books("bank-b")
             run_documented_command(f"tallystick books restore {backup['backup']} {CONFIG} --yes")

@@ -63,7 +63,6 @@ def test_books_catch_up_after_outage_while_validator_is_down(network):
         payment = payer.pay(network.account("bank-b"), "1.25", "USD")
     network.stop_node("operator-d")  # the one that bank-b's books ask first
     network.start_books("bank-b")
-    network._wait_until_replicated(payment)
     with network.blocking_wallet("bank-b") as payee:
         (entry,) = payee.history(receipts=True)
     assert entry.receipt.outcome == payment.receipt.outcome

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from localnet.network import tallystick_command
 from localnet.releases import find_release_unavailable_reason, unpack_previous_release
+from localnet.waiting import TIMEOUT_S
 from tallystick import Expired, Settled, Wallet, verify_absence
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.json_format import absence_from_bytes, absence_to_bytes
@@ -94,7 +95,7 @@ def get(net, path, caller="bank-a", node=0, headers=None) -> tuple[int, bytes]:
         urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
     )
     try:
-        with opener.open(request, timeout=30) as response:
+        with opener.open(request, timeout=TIMEOUT_S) as response:
             return response.status, response.read()
     except urllib.error.HTTPError as error:
         with error:
@@ -345,7 +346,9 @@ async def test_lost_payment_gets_signed_non_inclusion_proof_with_one_validator_d
                 payload_root=bytes(32),
             )
             lost = wallet.sign(transfer)
-            outcome = await wallet.fetch_outcome(lost.reference, transaction=transfer, timeout_s=60)
+            outcome = await wallet.fetch_outcome(
+                lost.reference, transaction=transfer, timeout_s=TIMEOUT_S
+            )
     finally:
         await asyncio.to_thread(net.start_node, name)
     assert isinstance(outcome, Expired)

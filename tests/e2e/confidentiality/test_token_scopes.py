@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner, Settled, Wallet
 from tallystick.errors import Denied
 from tallystick.network.wire.transactions import Subject
@@ -16,7 +17,6 @@ from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.credentials import issue_bound_token
 from tests.security.raw_client import RawHttpsClient
 from tests.unit.wallet.cli_harness import make_wallet_app
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 
 @pytest.fixture(scope="module")
@@ -40,7 +40,7 @@ async def test_account_bound_token_is_sufficient_for_shop(
     account = network.open_account("bank-a", key)
     token = issue_bound_token(network, account, "submit")
     async with (
-        asyncio.timeout(60),
+        asyncio.timeout(TIMEOUT_S),
         Wallet.connect(network.file, key, account, token) as shop,
         network.wallet("bank-b") as buyer,
         shop.incoming(after="0") as payments,

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Self
 
 from localnet.network import LocalNetwork, find_free_ports
+from localnet.waiting import TIMEOUT_S
 
 CHUNK_BYTES = 64 * 1024
 
@@ -66,9 +67,9 @@ class Links:
         with contextlib.suppress(OSError), contextlib.closing(writer):
             while True:
                 due_s, chunk = await in_flight.get()
-                await asyncio.sleep(due_s - asyncio.get_running_loop().time())
+                await asyncio.sleep(due_s - asyncio.get_running_loop().time())  # the link's delay
                 while direction in self.blocked:
-                    await asyncio.sleep(0.1)
+                    await asyncio.sleep(0.1)  # a partition has no time limit
                 if not chunk:
                     return
                 writer.write(chunk)
@@ -90,13 +91,13 @@ class Relays(Links):
         self._thread = threading.Thread(target=self._run, name="relays", daemon=True)
         self._ready = threading.Event()
         self._thread.start()
-        if not self._ready.wait(120):
+        if not self._ready.wait(TIMEOUT_S):
             raise TimeoutError("the relays did not start")
         return self
 
     def __exit__(self, *_: object) -> None:
         self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join(10)
+        self._thread.join(TIMEOUT_S)
 
     def isolate(self, name: str) -> None:
         """Block all traffic between this validator and the others."""

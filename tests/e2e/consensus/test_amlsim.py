@@ -26,6 +26,8 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.selection import mark_long_after
 
+pytestmark = pytest.mark.allow_lag
+
 WAVE = 500
 
 

@@ -3,12 +3,12 @@ producing them.
 """
 
 import json
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack
 
 import pytest
 
+from localnet.waiting import wait_until
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.checkpoints import (
     CheckpointDocument,
@@ -50,18 +50,13 @@ def wait_for_checkpoint(network: RunningNetwork, name: str, above: int) -> Check
     """Wait for this node's latest checkpoint to exceed height `above`, and return it. One is made
     every ten seconds of block time.
     """
-    deadline = time.monotonic() + 120
-    while time.monotonic() < deadline:
-        try:
-            document = checkpoint_from_bytes(
-                make_client(network, name).read("/v1/checkpoints/latest")
-            )
-        except OperationalError:
-            document = None
-        if document is not None and document.checkpoint.statement.height > above:
-            return document
-        time.sleep(0.1)
-    raise AssertionError(f"{name} has no checkpoint above {above}")
+
+    def find_checkpoint() -> CheckpointDocument | None:
+        document = checkpoint_from_bytes(make_client(network, name).read("/v1/checkpoints/latest"))
+        return document if document.checkpoint.statement.height > above else None
+
+    message = f"{name} has no checkpoint above {above}"
+    return wait_until(find_checkpoint, message, ignoring=OperationalError)
 
 
 @pytest.mark.parametrize("engine", ENGINES)

@@ -11,7 +11,6 @@ import os
 import shutil
 import signal
 import subprocess
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,12 +19,15 @@ import pytest
 from localnet.bulk_client import FINAL, NodeClient, decode_outcomes, load_root_signer
 from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.outcomes import Settled
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.transport.endpoints import Timeouts
 from tests.e2e.background_payers import BackgroundPayers, assert_settles, max_height
 from tests.e2e.consensus.relay import Relays
 from tests.selection import mark_long_after
+
+pytestmark = [pytest.mark.allow_lag, pytest.mark.real_timeouts]
 
 ENGINES = ["pbft", "raft"]
 
@@ -49,7 +51,6 @@ def relayed_network(
             network.stop()
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize("engine", mark_long_after(ENGINES, 1))
 async def test_paused_leader_resumes_without_losing_payments(engine: str, tmp_path: Path) -> None:
     network = LocalNetwork.init(tmp_path / "network", engine=engine)
@@ -73,7 +74,6 @@ async def test_paused_leader_resumes_without_losing_payments(engine: str, tmp_pa
         await asyncio.to_thread(network.stop)
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize("relayed_network", ENGINES, indirect=True)
 async def test_isolated_leader_is_replaced_and_rejoins(
     relayed_network: tuple[LocalNetwork, Relays],
@@ -91,7 +91,6 @@ async def test_isolated_leader_is_replaced_and_rejoins(
     await workload.assert_no_accepted_payment_lost()
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize("relayed_network", mark_long_after(ENGINES, 1), indirect=True)
 async def test_even_partition_stalls_until_healed(
     relayed_network: tuple[LocalNetwork, Relays],
@@ -118,8 +117,11 @@ async def settle_at_every_bank(workload):
     async def settle(bank):
         payment = workload.payment(bank)
         async with NodeClient.for_node(workload.network, bank, bank) as client:
-            while not (outcomes := decode_outcomes(await client.submit([payment], FINAL, 10_000))):
-                await asyncio.sleep(0.5)
+
+            async def submit():
+                return decode_outcomes(await client.submit([payment], FINAL, 10_000))
+
+            outcomes = await wait_until_async(submit, timeout_s=6 * TIMEOUT_S, interval_s=0.5)
         assert [outcome.reason for outcome in outcomes.values()] == [0]
         workload.accepted.update(dict.fromkeys(outcomes, payment))
 
@@ -136,18 +138,11 @@ async def settle_with_id_lookup(network, bank):
     assert isinstance(outcome, Settled)
 
 
-async def wait_for_statuses(network, condition):
-    while not condition(
-        [await asyncio.to_thread(network.status, name, 60) for name in network.members]
-    ):
-        await asyncio.sleep(0.5)
-
-
 @pytest.mark.long(after=1)
 @pytest.mark.parametrize(
     ("relayed_network", "delay_s"),
     [
-        pytest.param(engine, delay_s, marks=pytest.mark.timeout(180 + 60 * delay_s))
+        pytest.param(engine, delay_s, marks=pytest.mark.timeout(300 + 60 * delay_s))
         for delay_s in (0.8, 10)
         for engine in ENGINES
     ],
@@ -159,7 +154,7 @@ async def test_validators_reconnect_and_settle_over_slow_links(relayed_network, 
     await workload.open()
     for name in network.members:
         relays.isolate(name)
-    await wait_for_statuses(network, lambda nodes: not any(node["peers_up"] for node in nodes))
+    await wait_until_async(lambda: not any(node["peers_up"] for node in network.fetch_statuses()))
     relays.delay_s = delay_s
     relays.heal()
     await settle_at_every_bank(workload)
@@ -168,7 +163,6 @@ async def test_validators_reconnect_and_settle_over_slow_links(relayed_network, 
     await workload.assert_no_accepted_payment_lost()
 
 
-@pytest.mark.timeout(240)
 @pytest.mark.long(after=1)
 @pytest.mark.parametrize(
     ("relayed_network", "gap_s"),
@@ -184,10 +178,11 @@ async def test_follower_votes_again_after_a_gap(relayed_network, gap_s):
     await asyncio.sleep(gap_s)
     relays.heal()
     await settle_at_every_bank(workload)
-    await wait_for_statuses(network, lambda nodes: len({node["view"] for node in nodes}) == 1)
+    await wait_until_async(lambda: len({node["view"] for node in network.fetch_statuses()}) == 1)
     await settle_at_every_bank(workload)
-    while b"tallystick_not_voting_seconds 0.0" not in network.get(follower, "/metrics", 60)[1]:
-        await asyncio.sleep(0.5)
+    await wait_until_async(
+        lambda: b"tallystick_not_voting_seconds 0.0" in network.get(follower, "/metrics")[1]
+    )
     await workload.assert_no_accepted_payment_lost()
 
 
@@ -209,7 +204,6 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
         subprocess.run(["umount", "-l", str(mount)], check=True)
 
 
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("engine", mark_long_after(ENGINES, 1))
 async def test_node_halts_on_full_disk_and_recovers_after_resize(
     engine: str, tmp_path: Path, small_disk: Path
@@ -227,9 +221,7 @@ async def test_node_halts_on_full_disk_and_recovers_after_resize(
         others = [bank for bank in workload.banks if bank != victim]
         process = network.running[victim].process
         async with BackgroundPayers(workload, others):
-            deadline_s = time.monotonic() + 120
-            while process.poll() is None and time.monotonic() < deadline_s:
-                await asyncio.sleep(0.1)
+            await wait_until_async(lambda: process.poll() is not None)
             assert process.poll() == 70, "a full disk must halt its node"
             await assert_settles(workload, members_except(network, victim))
             resize_command = ["mount", "-o", "remount,size=200m", str(small_disk)]

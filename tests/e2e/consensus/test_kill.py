@@ -4,13 +4,13 @@ same state.
 
 import asyncio
 import random
-import time
 
 import pytest
 
 from localnet.bulk_client import NodeClient, submit_until_final
 from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
+from localnet.waiting import wait_until_async
 
 PAYMENTS = 400
 """The minimum number of accepted payments, sent in batches of ten."""
@@ -19,7 +19,6 @@ PAYMENTS = 400
 @pytest.mark.control(
     "GDPR 32(1)(b)", "no accepted payment is lost when nodes are killed under load"
 )
-@pytest.mark.timeout(240)
 async def test_sigkill_under_load_loses_no_accepted_payment(
     network: LocalNetwork,
 ) -> None:
@@ -33,21 +32,16 @@ async def test_sigkill_under_load_loses_no_accepted_payment(
     rng = random.Random(5)
     leader = network.find_leader()
     for victim in [leader, *(name for name in network.members if name != leader)]:
-        await asyncio.sleep(0.5 + rng.random())
+        await asyncio.sleep(0.5 + rng.random())  # crash at a random moment
         await asyncio.to_thread(network.kill, victim)
-        await asyncio.sleep(1.5)
+        await asyncio.sleep(1.5)  # the length of the outage
         await asyncio.to_thread(network.start, victim)
         await asyncio.to_thread(network.wait_ready, victim)
     await asyncio.sleep(0.5)
-    deadline = time.monotonic() + 60
-    while len(workload.accepted) < PAYMENTS and time.monotonic() < deadline:
-        await asyncio.sleep(0.1)
+    await wait_until_async(lambda: len(workload.accepted) >= PAYMENTS)
     stop.set()
     await asyncio.gather(*payers)
 
-    assert len(workload.accepted) >= PAYMENTS, (
-        f"only {len(workload.accepted)} of {workload.submitted} were accepted"
-    )
     await workload.assert_no_accepted_payment_lost()
 
 

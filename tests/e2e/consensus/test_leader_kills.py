@@ -14,7 +14,7 @@ import pytest
 
 from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
-from localnet.waiting import wait_until
+from localnet.waiting import wait_until_async
 from tests.selection import mark_long_after
 
 DOWN_S = 1.2
@@ -64,7 +64,7 @@ async def test_repeated_leader_kills_lose_no_accepted_payment(
 
 async def wait_for_settlement(workload: PaymentClients) -> None:
     count = len(workload.settled_at)
-    await asyncio.to_thread(wait_until, lambda: len(workload.settled_at) > count, "nothing settles")
+    await wait_until_async(lambda: len(workload.settled_at) > count, "nothing settles")
 
 
 async def kill_leaders(network: LocalNetwork, kills: int) -> list[float]:
@@ -73,11 +73,11 @@ async def kill_leaders(network: LocalNetwork, kills: int) -> list[float]:
     """
     rng, kill_times = random.Random(20), []
     for _ in range(kills):
-        await asyncio.sleep(0.3 + rng.random() / 2)
+        await asyncio.sleep(0.3 + rng.random() / 2)  # crash at a random moment
         leader = await asyncio.to_thread(network.find_leader)
         kill_times.append(time.monotonic())
         await asyncio.to_thread(network.kill, leader)
-        await asyncio.sleep(DOWN_S)
+        await asyncio.sleep(DOWN_S)  # the length of the outage
         await asyncio.to_thread(network.start, leader)
         await asyncio.to_thread(network.wait_ready, leader)
     return kill_times

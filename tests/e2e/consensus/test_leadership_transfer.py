@@ -3,12 +3,12 @@ reads.
 """
 
 import asyncio
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from localnet.waiting import wait_until
 from tallystick.network.wire.ids import AccountId, NodeId, View
 from tallystick.node.runtime.leadership import Leadership
 from tallystick.testing import RunningNetwork, running_network
@@ -27,8 +27,8 @@ def network(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[RunningN
 
 def wait_for_leader(network: RunningNetwork) -> str:
     """Wait until all validators agree on a leader, and return its name."""
-    deadline = time.monotonic() + 120
-    while time.monotonic() < deadline:
+
+    def find_leader() -> str | None:
         statuses = {name: network.node(name).driver.status() for name in network.running}
         leaders = {(status.view, status.leader) for status in statuses.values()}
         leader_names = [name for name, status in statuses.items() if status.node == status.leader]
@@ -38,8 +38,9 @@ def wait_for_leader(network: RunningNetwork) -> str:
             and all(status.height > 1 for status in statuses.values())
         ):
             return leader_names[0]
-        time.sleep(0.02)
-    raise AssertionError("the members do not agree on a leader")
+        return None
+
+    return wait_until(find_leader, "the members do not agree on a leader")
 
 
 async def send_payments(wallet: Wallet, creditor: AccountId, count: int) -> None:

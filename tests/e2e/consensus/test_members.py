@@ -8,8 +8,6 @@ starts a node from the old disk, which no peer accepts.
 import asyncio
 import json
 import subprocess
-import time
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -17,13 +15,13 @@ import pytest
 from localnet.bulk_client import load_root_wallet
 from localnet.network import LocalNetwork, find_free_ports, tallystick_command
 from localnet.payers import PaymentClients
+from localnet.waiting import wait_until
 from tests.e2e.background_payers import BackgroundPayers, assert_settles
 from tests.e2e.ledger.id_lookups import assert_id_is_remembered
 
 OTHER_BANKS = ["bank-a", "bank-c", "bank-d"]
 LOST_NODE, SPARE = "bank-b", "bank-b-spare"
 SPARE_ID = 501
-TIMEOUT_S = 30.0
 
 
 def run_cli(*args: str) -> dict[str, object]:
@@ -102,18 +100,13 @@ def update_client_endpoint(
 
 
 def wait_for_epoch(network: LocalNetwork, epoch: int, names: list[str]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    epochs: list[object] = []
-    while time.monotonic() < deadline:
-        with suppress(ConnectionError, TimeoutError):
-            epochs = [network.status(name)["epoch"] for name in names]
-        if epochs == [epoch] * len(names):
-            return
-        time.sleep(0.05)
-    raise AssertionError(f"epochs {epochs} of {names}, wanted {epoch}")
+    wait_until(
+        lambda: all(network.status(name)["epoch"] == epoch for name in names),
+        f"not all of {names} reached epoch {epoch}",
+        ignoring=OSError,
+    )
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.parametrize("engine", ["pbft", "raft"])
 async def test_spare_node_replaces_lost_validator_under_load(engine: str, tmp_path: Path) -> None:
     network = LocalNetwork.init(tmp_path / "network", engine=engine)

@@ -4,14 +4,12 @@ intervention.
 
 import asyncio
 
-import pytest
-
 from localnet.network import LocalNetwork
 from localnet.payers import PaymentClients
+from localnet.waiting import wait_until_async
 from tests.unit.node.storage.power import append_torn_write
 
 
-@pytest.mark.timeout(180)
 async def test_power_cut_of_all_nodes_loses_no_accepted_payment(
     network: LocalNetwork,
 ) -> None:
@@ -22,8 +20,7 @@ async def test_power_cut_of_all_nodes_loses_no_accepted_payment(
         asyncio.create_task(workload.submit_batches_until_stopped(bank, stop))
         for bank in workload.banks
     ]
-    while len(workload.accepted) < 200:
-        await asyncio.sleep(0.05)
+    await wait_until_async(lambda: len(workload.accepted) >= 200)
     names = list(network.running)
     for name in names:
         network.running[name].process.kill()

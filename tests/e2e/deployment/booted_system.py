@@ -1,18 +1,17 @@
 """Boots a Debian system in a folder with systemd-nspawn. Its only network is its own loopback."""
 
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from tests.e2e.deployment.confinement import run_confined
 from tests.e2e.deployment.debian_root import require_programs
 
-DEADLINE_S = 600
+DEADLINE_S = 5 * TIMEOUT_S
 EXIT_REBOOT = 133
 NSPAWN = (
     *("sh", "-c", 'mount -t tmpfs tmpfs /run && exec "$@"', "-", "systemd-nspawn"),
@@ -78,10 +77,17 @@ class BootedSystem:
 
     def wait_for(self, script: str) -> str:
         """Repeat a script until it succeeds, and return its output."""
-        deadline_s = time.monotonic() + DEADLINE_S / 2
-        while (result := self.call(script)).returncode:
-            assert time.monotonic() < deadline_s, self._describe(script, result)
-            time.sleep(0.5)
+
+        def try_script() -> subprocess.CompletedProcess[str] | None:
+            result = self.call(script)
+            return None if result.returncode else result
+
+        result = wait_until(
+            try_script,
+            lambda: self._describe(script, self.call(script)),
+            DEADLINE_S / 2,
+            interval_s=0.5,
+        )
         return result.stdout.strip()
 
     def _describe(self, script: str, result: subprocess.CompletedProcess[str]) -> str:

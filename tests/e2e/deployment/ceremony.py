@@ -6,21 +6,18 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
 from typer.testing import CliRunner, Result
 
+from localnet.waiting import wait_until
 from tallystick.cli.bootstrap.commands import network_app
 from tallystick.cli.members.commands import app as members_app
 from tallystick.cli.node.commands import node_app
 from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
-
-DEADLINE_S = 180
 
 
 class Ceremony:
@@ -109,10 +106,3 @@ class Ceremony:
         for pid_file in self.root.glob("*/node/node.pid"):
             with suppress(ProcessLookupError):
                 os.kill(int(pid_file.read_text()), signal.SIGKILL)
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.2)

@@ -19,7 +19,7 @@ import pytest
 from servers.server_folder import lock_folder, servers_root
 from tests.e2e.deployment import debian_root
 from tests.e2e.deployment.confinement import CGROUPS, remove_cgroup
-from tests.e2e.deployment.debian_root import NO_SERVICES, ROOT, TIMEOUT_S
+from tests.e2e.deployment.debian_root import BUILD_TIMEOUT_S, NO_SERVICES, ROOT
 
 BASE, IMAGE, HSM_IMAGE = "localhost/debian-base", "localhost/tallystick", "localhost/tallystick-hsm"
 SYSTEM = "localhost/tallystick-system"
@@ -74,7 +74,7 @@ class Engine:
             stderr=subprocess.STDOUT,
             text=True,
             check=False,
-            timeout=TIMEOUT_S,
+            timeout=BUILD_TIMEOUT_S,
         )
 
     def run(self, program: str, *args: object) -> str:

@@ -12,10 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from servers.server_folder import install_packages
 
 ROOT = Path(__file__).resolve().parents[3]
-TIMEOUT_S = 1200
+BUILD_TIMEOUT_S = 10 * TIMEOUT_S
 CA_BUNDLE = "etc/packages.crt"
 HOST_FILES = {
     "/etc/resolv.conf": "etc/resolv.conf",
@@ -104,5 +105,5 @@ def run_as_root(folder: Path, command: str) -> subprocess.CompletedProcess[str]:
         capture_output=True,
         text=True,
         check=False,
-        timeout=TIMEOUT_S,
+        timeout=BUILD_TIMEOUT_S,
     )

@@ -16,6 +16,8 @@ import sys
 import time
 from pathlib import Path
 
+from localnet.waiting import TIMEOUT_S, wait_until
+
 CLONE = Path(sys.argv[1]).resolve()
 PAGE = CLONE / "docs/operations/join-a-network.md"
 WORK_DIR = Path("/srv/banks")
@@ -104,15 +106,13 @@ def run_join_steps() -> None:
         assert all(map(expected.match, problems)), problems
         run_step("governor", WORK_DIR)
         config = "/etc/tallystick/bank-e/node.toml"
-        command, deadline = (
-            ["tallystick", "node", "status", "--config", config],
-            time.monotonic() + 180,
+        command = ["tallystick", "node", "status", "--config", config]
+        wait_until(
+            lambda: subprocess.run(command, capture_output=True, check=False).returncode == 0,
+            lambda: f"bank-e is not ready:\n{read_node_logs(network)}",
+            2 * TIMEOUT_S,
+            interval_s=2,  # each attempt starts Python
         )
-        while (status := subprocess.run(command, capture_output=True, check=False)).returncode:
-            assert time.monotonic() < deadline, (
-                f"bank-e is not ready: {status.stdout + status.stderr}\n{read_node_logs(network)}"
-            )
-            time.sleep(2)  # each attempt starts Python
         assert "ready" in run_step("new bank: see", WORK_DIR)
         shutil.copy(network.folder / "tokens" / "operator.jwt", WORK_DIR)
         run_step("new bank: backup", WORK_DIR)

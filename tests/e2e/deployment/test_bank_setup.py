@@ -30,6 +30,7 @@ from uuid import uuid4
 import pytest
 from typer.testing import CliRunner
 
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers.collector import run_collector
 from tallystick import BlockingWallet, LocalSigner, open_signer
 from tallystick.__main__ import app
@@ -53,7 +54,7 @@ from tallystick.testing import free_base_port
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.screening_statements import compute_statement_digest
 from tests.books.postgres import server
-from tests.e2e.deployment.ceremony import Ceremony, wait_until
+from tests.e2e.deployment.ceremony import Ceremony
 from tests.e2e.gateway.stepped_gateway import build_message
 from tests.traces import HUB_SPAN_ID, TRACE_ID, TRACEPARENT, Collector, require_sdk
 
@@ -192,7 +193,7 @@ class Bank:
         headers = {"Authorization": f"Bearer {token}"}
         request = urllib.request.Request(f"{books['url']}/v1/payees", headers=headers)
         try:
-            with urllib.request.urlopen(request, context=trust, timeout=60) as response:
+            with urllib.request.urlopen(request, context=trust, timeout=TIMEOUT_S) as response:
                 return response.status
         except urllib.error.HTTPError as error:
             return error.code
@@ -202,7 +203,7 @@ class Bank:
         headers["Authorization"] = f"Bearer {(self.folder / 'tokens' / token).read_text().strip()}"
         request = urllib.request.Request(address, body, headers)
         try:
-            with urllib.request.urlopen(request, context=trust, timeout=60) as response:
+            with urllib.request.urlopen(request, context=trust, timeout=TIMEOUT_S) as response:
                 return response.read()
         except urllib.error.HTTPError as error:
             return error.read()

@@ -7,7 +7,7 @@ import pytest
 
 from localnet.gateway import get_root_account, open_root_wallet
 from localnet.network import LocalNetwork, tallystick_command
-from localnet.waiting import wait_until
+from localnet.waiting import TIMEOUT_S, wait_until
 from servers.softhsm import SoftHsm
 from tallystick.errors import WalletError
 
@@ -23,7 +23,6 @@ def reports_missing_token(network: LocalNetwork) -> bool:
     return status == 503 and b"the vote key cannot sign" in body
 
 
-@pytest.mark.timeout(300)
 def test_validator_exits_without_hardware_token_and_resumes_with_it(
     hsm: SoftHsm, tmp_path: Path
 ) -> None:
@@ -38,10 +37,10 @@ def test_validator_exits_without_hardware_token_and_resumes_with_it(
         with open_root_wallet(network, "central-bank") as issuer:
             assert issuer.issue(account, "1.00", "EUR")
             hsm.remove_token("bank")
-            wait_until(lambda: reports_missing_token(network), "the node is still ready", 60)
+            wait_until(lambda: reports_missing_token(network), "the node is still ready")
             with pytest.raises(WalletError):
                 issuer.issue(account, "2.00", "EUR", id="second", timeout_s=3)
-        assert network.running[BANK].process.wait(60) == 1  # 70 would prevent a restart
+        assert network.running[BANK].process.wait(TIMEOUT_S) == 1  # 70 would prevent a restart
         assert "cannot sign: vote_key" in (config.parent / "node.log").read_text()
 
         hsm.insert_token("bank")

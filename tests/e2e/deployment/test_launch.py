@@ -10,11 +10,12 @@ from pathlib import Path
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.founding.node_process import is_node_running
 from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.wallet.transport.descriptor_file import read_descriptor
-from tests.e2e.deployment.ceremony import DEADLINE_S, Ceremony, wait_until
+from tests.e2e.deployment.ceremony import Ceremony
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -94,7 +95,7 @@ def test_launch_reports_why_its_node_exits(ceremony: Ceremony) -> None:
     )
     port = PartyFolder.load(ceremony.root / "alpha").settings.peer_port
     with socket.create_server(("127.0.0.1", port)):
-        result = ceremony.launch_in_new_process("alpha", DEADLINE_S)
+        result = ceremony.launch_in_new_process("alpha", round(2 * TIMEOUT_S))
     assert result.returncode == 1
     assert "the node exited with code 1" in result.stderr
     assert str(port) in result.stderr

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from localnet.network import find_free_ports
+from localnet.waiting import TIMEOUT_S
 from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.deploy.local_network.foreground import run_validators
 
@@ -37,7 +38,7 @@ def run_network(command, folder):
                     break
             yield "".join(lines)
             process.send_signal(signal.SIGINT)
-            assert (process.stdout.read(), process.wait(60)) == ("", 0)
+            assert (process.stdout.read(), process.wait(TIMEOUT_S)) == ("", 0)
         finally:
             process.kill()
 

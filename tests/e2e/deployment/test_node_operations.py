@@ -7,13 +7,13 @@ import os
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from localnet.network import ChildProcess, LocalNetwork
+from localnet.waiting import wait_until
 
 pytestmark = pytest.mark.real_exec
 
@@ -37,13 +37,6 @@ def start_node_with_output(network: LocalNetwork, output: int) -> ChildProcess:
     return network.running[BANK]
 
 
-def wait_until_true(condition: Callable[[], bool], timeout_s: float = 120.0) -> None:
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def read_log_events(network: LocalNetwork, name: str) -> list[dict[str, object]]:
     lines = (network.node_folder(name) / "node.log").read_text().splitlines()
     return [json.loads(line) for line in lines if line.startswith("{")]
@@ -62,19 +55,19 @@ def test_node_runs_and_stops_with_unread_log_pipe(
     if not reads:
         os.close(read_fd)
     try:
-        single_node_network.wait_ready(BANK, 120)
+        single_node_network.wait_ready(BANK)
         # Even an idle network logs a few lines per block, which eventually fills the pipe and the
         # queue.
         if not reads:
-            wait_until_true(
+            wait_until(
                 lambda: (
                     single_node_network.fetch_metrics(BANK)["tallystick_log_lines_dropped_total"]
                     > 0
                 )
             )
         height = single_node_network.status(BANK)["height"]
-        wait_until_true(lambda: single_node_network.status(BANK)["height"] > height + 2)
-        assert single_node_network.signal(BANK, signal.SIGTERM, 60) == 0
+        wait_until(lambda: single_node_network.status(BANK)["height"] > height + 2)
+        assert single_node_network.signal(BANK, signal.SIGTERM) == 0
     finally:
         if reads:
             os.close(read_fd)
@@ -96,22 +89,22 @@ def test_reload_applies_peer_change_and_ignores_invalid_config(
     )
     try:
         config.write_text(original.replace(f"port = {port}", "port = 1"))
-        network.start_all(observer=False, timeout_s=120)
+        network.start_all(observer=False)
         assert 3 not in network.status(BANK)["peers_up"]
 
         config.write_text(original.replace("id = 0", "id = ", 1))
         network.running[BANK].process.send_signal(signal.SIGHUP)
-        wait_until_true(lambda: network.fetch_metrics(BANK)["tallystick_configuration_usable"] == 0)
+        wait_until(lambda: network.fetch_metrics(BANK)["tallystick_configuration_usable"] == 0)
         assert len(network.status(BANK)["peers_up"]) == 2
 
         config.write_text(
             original.replace("jwks =", 'ready_lag_ms = 9_000\nlog_level = "debug"\njwks =', 1)
         )
         network.running[BANK].process.send_signal(signal.SIGHUP)
-        wait_until_true(lambda: 3 in network.status(BANK)["peers_up"])
+        wait_until(lambda: 3 in network.status(BANK)["peers_up"])
         assert network.fetch_metrics(BANK)["tallystick_configuration_usable"] == 1
         log = network.running[BANK].log
-        wait_until_true(lambda: "configuration read again" in log.read_text())
+        wait_until(lambda: "configuration read again" in log.read_text())
         reload_events = [
             event
             for event in read_log_events(network, BANK)
@@ -119,7 +112,7 @@ def test_reload_applies_peer_change_and_ignores_invalid_config(
         ]
         assert reload_events[-1]["taken_over"] == ["peer 3 (bank-d): port", "log_level"]
         assert reload_events[-1]["needs_a_restart"] == ["ready_lag_ms"]
-        wait_until_true(
+        wait_until(
             lambda: any(event.get("event") == "trace" for event in read_log_events(network, BANK))
         )
         link_down_events = [
@@ -130,7 +123,6 @@ def test_reload_applies_peer_change_and_ignores_invalid_config(
         network.stop()
 
 
-@pytest.mark.timeout(300)
 def test_node_status_works_with_expired_certificate(
     single_node_network: LocalNetwork,
 ) -> None:
@@ -159,6 +151,4 @@ def test_node_status_works_with_expired_certificate(
     config = str(single_node_network.node_folder(BANK) / "node.toml")
     single_node_network.start(BANK)
     command = [sys.executable, "-m", "tallystick.node", "status", "--config", config]
-    wait_until_true(
-        lambda: subprocess.run(command, capture_output=True, check=False).returncode == 0
-    )
+    wait_until(lambda: subprocess.run(command, capture_output=True, check=False).returncode == 0)

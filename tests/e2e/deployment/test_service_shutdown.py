@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.deploy.local_network.network_init import NetworkPlan, create_network
 from tallystick.testing import free_base_port
 
@@ -31,11 +32,11 @@ def test_service_is_healthy_until_sigterm(tmp_path: Path, service: str) -> None:
             try:
                 assert process.stdout is not None
                 assert f"127.0.0.1:{port}" in process.stdout.readline()
-                connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+                connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_S)
                 connection.request("GET", "/healthz")
                 assert json.load(connection.getresponse()) == {"status": "ok"}
                 connection.close()
                 process.terminate()
-                assert process.wait(30) == 0
+                assert process.wait(TIMEOUT_S) == 0
             finally:
                 process.kill()

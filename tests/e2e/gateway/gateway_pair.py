@@ -12,6 +12,7 @@ import pytest
 
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick.network.transport.https_client import pinned_tls_context
 from tallystick.services.books.compliance.screening.lists import ListVersion, activate_list
 from tallystick.testing import running_network
@@ -38,7 +39,7 @@ def payer(tmp_path_factory):
         started, stopped = Future(), Future()
         pool.submit(asyncio.run, receive())
         try:
-            started.result(120)
+            started.result(TIMEOUT_S)
             yield payer
         finally:
             stopped.set_result(None)

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
 from localnet.gateway import BICS
+from localnet.waiting import wait_until_async
 from tallystick.common.clock import unix_ms
 from tallystick.services.iso.config import load_config
 from tallystick.services.iso.service import open_gateway
@@ -15,13 +16,6 @@ from tests.unit.services.iso.instant_samples import build_answer, build_instant,
 
 LEAD_MS = 20_000
 """How far ahead the tests date a payment, so that a busy machine does not miss its deadline."""
-
-
-async def wait_for(condition):
-    async with asyncio.timeout(90):
-        while not (value := condition()):
-            await asyncio.sleep(0.05)
-    return value
 
 
 class Bank:
@@ -50,7 +44,7 @@ class Bank:
     async def _serve_hub(self):
         while True:
             self.read_folders()
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(0.05)  # the simulated hub's own polling
 
     def read_folders(self):
         for kind in ("offers", "out", "received"):
@@ -76,7 +70,7 @@ class Bank:
 
     async def wait_for_status(self, kind, uetr):
         """Return the one status that the hub gets, however often."""
-        (status,) = set(await wait_for(lambda: self.list_statuses(kind, uetr)))
+        (status,) = set(await wait_until_async(lambda: self.list_statuses(kind, uetr)))
         return status
 
     async def pay(self, payee, text, answer="ACCP"):
@@ -86,7 +80,7 @@ class Bank:
         if not payee.heard["offers", uetr]:
             return status, None
         if (other := await payee.wait_for_status("offers", uetr)) == "ACSC":
-            await wait_for(lambda: payee.heard["received", uetr])
+            await wait_until_async(lambda: payee.heard["received", uetr])
         assert len(payee.heard["received", uetr]) == (other == "ACSC")
         return status, other
 

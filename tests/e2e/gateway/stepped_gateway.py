@@ -3,7 +3,7 @@
 import re
 import sqlite3
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -23,7 +23,6 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
 from tallystick.testing import RunningNetwork
 from tests.unit.network.iso20022.samples import UETR, agent_xml, sample_document
-from tests.wallet_timeouts import extend_timeouts
 
 
 def build_message(uetr: str, name: str = "pacs.008.001.08", amount: str = "1.00") -> str:
@@ -73,10 +72,8 @@ class GatewayDriver:
 @asynccontextmanager
 async def run_gateway(gateway_dir: Path, **settings: object) -> AsyncIterator[GatewayDriver]:
     source = gateway_dir / "iso.toml"
-    with ExitStack() as stack:
-        extend_timeouts(stack)
-        async with open_gateway(replace(load_config(source), **settings), source) as gateway:
-            yield GatewayDriver(gateway, gateway_dir)
+    async with open_gateway(replace(load_config(source), **settings), source) as gateway:
+        yield GatewayDriver(gateway, gateway_dir)
 
 
 def execute_sql(folder: Path, statement: str) -> None:

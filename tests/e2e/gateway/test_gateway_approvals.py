@@ -19,6 +19,7 @@ from sqlalchemy import select
 
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S
 from tallystick import LocalSigner
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.payment_refs import get_payment_reference
@@ -336,7 +337,7 @@ async def race_instances(payer: Treasurer, other: Treasurer, end, step: str) -> 
     with freeze_before(step, payer.hub) as (frozen, resume):
         paying = asyncio.create_task(attempt(approve, payer))
         if step:
-            await asyncio.wait_for(frozen.wait(), 120)
+            await asyncio.wait_for(frozen.wait(), TIMEOUT_S)
         statuses = await attempt(end, other)
         resume.set()
         statuses += await paying

@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 import aiohttp
 import pytest
 
+from localnet.waiting import TIMEOUT_S
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import read
 from tallystick.network.iso20022.status_writer import parse_status
@@ -15,7 +16,6 @@ from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, derive_payment_id
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.payment.payment_lookup import (
     find_outcome_for_used_id,
-    find_settled_payments,
 )
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.payment.routing import DirectoryRouter
@@ -53,13 +53,6 @@ from tests.e2e.gateway.stepped_gateway import (
 from tests.unit.network.iso20022.samples import UETR, to_sepa
 
 __all__ = ["net", "new_gateway_dir", "txid", "uetr"]
-
-
-async def wait_until_indexed(hub, id_: bytes) -> None:
-    books = hub.gateway.pending.books
-    async with asyncio.timeout(60):
-        while not await books.run_query(find_settled_payments, [id_]):
-            await asyncio.sleep(0.1)
 
 
 @pytest.mark.parametrize("name", [CUSTOMER, BANK])
@@ -254,12 +247,10 @@ async def test_retried_return_reduces_refundable_amount(net, new_gateway_dir, ue
     async with net.wallet("bank-a") as bank, net.wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
         async with run_gateway(new_gateway_dir(), books=books) as hub:
-            await wait_until_indexed(hub, paid_id)
             (payment,) = await bank.history(limit=1)
             assert await hub.answers(payment_on(uetr, -1, RETURN)) == ["RJCT TM01"]
             assert await hub.answers(payment_on(uetr, 0, RETURN)) == ["ACSC"]
             return_id = derive_payment_id(RETURN, uetr, 2)
-            await wait_until_indexed(hub, return_id)
             use = await hub.gateway.pending.books.run_query(
                 find_outcome_for_used_id, bank.account, return_id
             )
@@ -407,7 +398,7 @@ async def test_both_forms_at_two_gateways_at_once_are_paid_once(
     monkeypatch.setattr(RefusalRecorder, "_submit_markers", submit_together)
     before = await fetch_payee_balance(net)
     async with run_gateway(new_gateway_dir()) as one, run_gateway(new_gateway_dir()) as other:
-        async with asyncio.timeout(120):
+        async with asyncio.timeout(TIMEOUT_S):
             results = await asyncio.gather(
                 pay(one, sepa_payment(txid)), pay(other, sepa_payment(txid, uetr))
             )
@@ -479,7 +470,6 @@ async def test_return_without_uetr_is_paid_once_and_uses_up_the_refund(net, new_
         assert await payer.pay(bank.account, "1.00", "EUR", id=paid_id)
         before = await fetch_payee_balance(net)
         async with run_gateway(new_gateway_dir(), books=books) as hub:
-            await wait_until_indexed(hub, paid_id)
             (payment,) = await bank.history(limit=1)
             returned = to_sepa(payment_on(UETR, 0, RETURN), txid)
             assert await hub.answers(returned) == ["ACSC"]

@@ -35,6 +35,8 @@ from tests.e2e.gateway.gateway_pair import payer, serve_payer
 from tests.e2e.gateway.stepped_gateway import build_customer_file, build_message, execute_sql
 from tests.work_counts import count_work
 
+pytestmark = pytest.mark.allow_lag
+
 __all__ = ["payer"]
 
 PER_BATCH = {

@@ -16,6 +16,7 @@ from structlog.testing import capture_logs
 
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.hub import HubClient
 from tallystick.network.proofs.payment_refs import get_payment_reference
@@ -105,7 +106,7 @@ def uetr() -> str:
 
 @pytest.fixture(autouse=True)
 def _wait_for_slow_books(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(books_progress, "WAIT_S", 120)
+    monkeypatch.setattr(books_progress, "WAIT_S", TIMEOUT_S)
 
 
 @pytest.fixture(scope="module")
@@ -115,17 +116,11 @@ def shop_credentials(net: RunningNetwork) -> tuple[LocalSigner, bytes, str]:
     return key, account, issue_bound_token(net, account, "submit")
 
 
-async def wait_until_indexed(net: RunningNetwork) -> None:
-    """Wait until the books service has indexed everything that is final."""
-    await asyncio.to_thread(net.fund, net.account("bank-c"), "0.01", "EUR")
-
-
 async def receive_payment(
     net: RunningNetwork, bank: Wallet, uetr: str, kind: str = "pacs.008"
 ) -> Entry:
     async with net.wallet("bank-b") as payer:
         assert await payer.pay(bank.account, "50.00", "EUR", id=derive_payment_id(kind, uetr))
-    await wait_until_indexed(net)
     return (await bank.history(limit=1))[0]
 
 
@@ -162,7 +157,7 @@ async def test_held_payment_is_reported_pending_until_final_outcome(
             await gateway.take(build_message(uetr, RECALL))
         else:
             assert end == "expired" or await actions[end](held)
-            await bank.end_of(held, timeout_s=120)
+            await bank.end_of(held, timeout_s=TIMEOUT_S)
         assert await gateway.process_messages() == answers
     async with run_gateway(backup, **settings) as restored:
         assert await restored.answers(order) == answers[-1:]
@@ -357,7 +352,6 @@ async def test_refund_with_account_bound_token_accounts_for_held_partial_return(
         id_ = derive_payment_id("pacs.008", uetr)
         await payer.pay(account, "200.00", "EUR", id=id_, may_wait=True)
         assert await payer_reviewer_wallet.let_go(await payer.resolve(payer.account, id_))
-        await wait_until_indexed(net)
         (payment,) = await shop.history(limit=1)
         assert await gateway.answers(build_message(uetr, RETURN, "150.00")) == ["PDNG"]
         assert await fetch_refund_totals(shop, payment, None) == (0, 150_00)
@@ -440,7 +434,6 @@ async def test_customer_cannot_stop_a_return_or_a_recall_by_using_its_id(
         assert await customer.pay(reviewer, "1", "EUR", id=derive_payment_id("pacs.004", uetr))
         id_ = derive_payment_id("pacs.008", recalled)
         assert await customer.pay(reviewer, "0.01", "EUR", id=id_)
-    await wait_until_indexed(net)
     async with run_gateway(gateway_dir, books=books) as hub:
         assert await hub.answers(build_message(uetr, RETURN, "1.00")) == ["ACSC"]
     async with run_gateway(gateway_dir) as hub:
@@ -473,7 +466,6 @@ async def test_payment_from_an_unrecorded_account_is_not_repeated(
     balance = await fetch_payee_balance(net)
     async with run_gateway(gateway_dir, **({"books": books} if source == "books" else {})) as hub:
         assert await hub.answers(build_message(paid, "pacs.028.001.03")) == ["PDNG"]
-        await wait_until_indexed(net)
         statuses = await hub.answers(*map(build_message, uetrs))
     assert sorted(statuses) == ["PDNG" if source == "nobody" else "ACSC", "PDNG", "PDNG"]
     assert await fetch_payee_balance(net) == balance + (0 if source == "nobody" else 1_00)
@@ -528,7 +520,6 @@ async def test_books_service_still_reports_refusal_after_pruning(
     )
     async with run_gateway(gateway_dir) as gateway:
         assert await gateway.answers(*orders) == ["RJCT AM02", "RJCT RC04"]
-    await wait_until_indexed(net)
     monkeypatch.setattr(UsedIds, "find_candidates", report_no_history)
     monkeypatch.setattr(UsedIds, "outcome_ever", report_pruned)
     monkeypatch.delattr(Wallet, "submit_many")  # the ledger no longer reserves the ids
@@ -655,7 +646,7 @@ async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, ser
         clients = [
             HttpsClient("127.0.0.1", port, context, 120, token.read_text()) for port in ports
         ]
-        hub_client = HubClient(f"https://127.0.0.1:{ports[1]}", token, hub.certificate, 120)
+        hub_client = HubClient(f"https://127.0.0.1:{ports[1]}", token, hub.certificate, TIMEOUT_S)
         try:
             responses = await asyncio.gather(*(pay(client, uetrs[0]) for client in clients))
             assert responses[0] == responses[1]
@@ -667,9 +658,9 @@ async def test_two_instances_pay_once_and_serve_one_outbox(net, gateway_dir, ser
             assert (await call(clients[0], "GET", "/v1/iso20022/outbox?limit=0"))[0] == 400
             assert (await call(clients[0], "GET", "/readyz?scope=instance"))[0] == 200
             backlogs = [instance.backlog.metrics.peer_backlog for instance in instances]
-            async with asyncio.timeout(120):
-                while not (count := sum(bool(gauge.collect()[0].samples) for gauge in backlogs)):
-                    await asyncio.sleep(0.1)
+            count = await wait_until_async(
+                lambda: sum(bool(gauge.collect()[0].samples) for gauge in backlogs)
+            )
             assert count == 1
 
             await first.take(build_message(uetrs[1]))

@@ -3,9 +3,8 @@
 import asyncio
 import re
 import shutil
-import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from datetime import UTC, date, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -14,6 +13,7 @@ import pytest
 
 from localnet.gateway import BICS, LocalGateway
 from localnet.network import LocalNetwork
+from localnet.waiting import wait_until
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -167,13 +167,6 @@ def send_bank_transfer(payer: LocalGateway, payee: LocalGateway, amount: str) ->
     return uetr
 
 
-def assert_eventually(read: Callable[[], object], expected: object) -> None:
-    deadline_s = time.monotonic() + 60
-    while read() != expected and time.monotonic() < deadline_s:
-        time.sleep(0.2)
-    assert read() == expected
-
-
 def reported_statuses(gateway: LocalGateway, uetr: str) -> set[str]:
     return set(read_statuses(gateway).get(uetr, ()))
 
@@ -196,7 +189,7 @@ def fetch_usd_statement(gateway: LocalGateway, day: date) -> StatementPage:
         all_pages = [parse_page(file) for file in files if b"<BkToCstmrStmt>" in file.content]
         return [page for page in all_pages if page.currency == "USD"]
 
-    assert_eventually(lambda: len(read_usd_pages()), 1)
+    wait_until(lambda: len(read_usd_pages()) == 1)
     return read_usd_pages()[0]
 
 
@@ -207,14 +200,16 @@ def test_only_settled_payments_are_delivered_and_statements_balance(net, hubs):
         send_bank_transfer(gateway_b, gateway_c, "5.00"),
         send_bank_transfer(gateway_b, gateway_c, "70.00"),
     )
-    assert_eventually(
-        lambda: (reported_statuses(gateway_b, netted), reported_statuses(gateway_b, unsettled)),
-        ({"PDNG"}, {"PDNG"}),
+    wait_until(
+        lambda: (
+            (reported_statuses(gateway_b, netted), reported_statuses(gateway_b, unsettled))
+            == ({"PDNG"}, {"PDNG"})
+        )
     )
     assert delivered_uetrs(gateway_c) == []
     offsetting = send_bank_transfer(gateway_c, gateway_b, "4.00")
-    assert_eventually(
-        lambda: (delivered_uetrs(gateway_b), delivered_uetrs(gateway_c)), ([offsetting], [netted])
+    wait_until(
+        lambda: (delivered_uetrs(gateway_b), delivered_uetrs(gateway_c)) == ([offsetting], [netted])
     )
     with net.blocking_wallet("central-bank") as issuer:
         today, close_ms = datetime.now(UTC).date(), unix_ms() + 4_000
@@ -223,12 +218,12 @@ def test_only_settled_payments_are_delivered_and_statements_balance(net, hubs):
         tomorrow = date_to_number(today + timedelta(days=1))
         following = BusinessDay(tomorrow, close_ms + 3_600_000, *[close_ms + 86_400_000] * 3)
         assert issuer.set_calendar(issuer.plan_calendar("USD", [day, following]))
-        assert_eventually(lambda: issuer.calendar("USD").phase.value, "closed")
+        wait_until(lambda: issuer.calendar("USD").phase.value == "closed")
     for gateway in hubs:
         # Once a gateway reports this credit of the next date, its books have passed the close.
         net.fund(net.account(gateway.bank), "0.37", "USD")
-        assert_eventually(partial(has_booked, gateway, "0.37"), True)
-    assert_eventually(lambda: reported_statuses(gateway_b, netted), {"PDNG", "ACSC"})
+        wait_until(partial(has_booked, gateway, "0.37"))
+    wait_until(lambda: reported_statuses(gateway_b, netted) == {"PDNG", "ACSC"})
     for gateway, moved, closing in (
         (gateway_b, [-5_00, 1_00, 4_00], 0),
         (gateway_c, [-4_00, 5_00], 1_00),

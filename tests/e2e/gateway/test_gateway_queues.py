@@ -12,6 +12,7 @@ from lxml import etree
 
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
+from localnet.waiting import TIMEOUT_S, wait_until_async
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.uetr_ids import derive_payment_id
@@ -81,7 +82,9 @@ async def wait_for_final_transaction(
     async with net.wallet("bank-a") as bank:
         outcome = await bank.resolve(bank.account, derive_payment_id(kind, uetr))
         return decode(
-            (await bank.wait_for_outcome(outcome.reference, timeout_s=60)).receipt.transaction
+            (
+                await bank.wait_for_outcome(outcome.reference, timeout_s=TIMEOUT_S)
+            ).receipt.transaction
         )
 
 
@@ -227,12 +230,12 @@ async def test_queued_return_reduces_refundable_amount(net, gateway_dir, uetr):
             )
             await gateway.gateway.pending.check()
             await fund(net)
-            async with asyncio.timeout(60):  # the end of the payment makes its message due
-                while not await gateway.database.read(
-                    message_store.read_due_messages, unix_ms(), 1
-                ):
-                    await gateway.gateway.pending.check()
-                    await asyncio.sleep(0.1)
+
+            async def find_due_messages():
+                await gateway.gateway.pending.check()
+                return await gateway.database.read(message_store.read_due_messages, unix_ms(), 1)
+
+            await wait_until_async(find_due_messages, "the payment's end made no message due")
             assert await gateway.process_messages() == ["ACSC"]
             with pytest.raises(RefundTooLarge):
                 await bank.refund(payment, "1.00")

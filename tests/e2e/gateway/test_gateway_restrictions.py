@@ -10,7 +10,7 @@ import pytest
 
 from localnet.gateway import BICS, LocalGateway
 from localnet.network import LocalNetwork
-from localnet.waiting import wait_until
+from localnet.waiting import wait_until_async
 from tallystick import LocalSigner, RestrictionFlag
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.genesis import Parameters
@@ -55,18 +55,12 @@ def customer(net):
 
 async def register_customer(net, account) -> None:
     async with net.wallet("bank-a") as bank:
-        wait_until_indexed(net, await bank.link_customer(bytes(range(32)), [account]))
+        assert await bank.link_customer(bytes(range(32)), [account])
         payees = [
             {"name": "Müller", "account": account.hex(), "iban": IBAN},
             {"name": "bank-b", "account": net.account("bank-b").hex(), "bic": BICS["bank-b"]},
         ]
         assert (await bank.books.payees.add(payees)).added == 2
-
-
-def wait_until_indexed(net, outcome) -> None:
-    assert outcome
-    height, network = outcome.receipt.outcome.height, LocalNetwork(net.folder)
-    wait_until(lambda: network.status("books")["height"] >= height, "not indexed", 60)
 
 
 @pytest.mark.parametrize("can_read", [True, False])
@@ -80,9 +74,7 @@ async def test_restricted_customer_is_declined_until_lifted(net, customer, tmp_p
     ):
 
         async def pay_after(change, *messages: str) -> list[str]:
-            outcome = await change
-            if not can_read:
-                await asyncio.to_thread(wait_until_indexed, net, outcome)
+            assert await change
             return await gateway.answers(*messages, build_message(str(uuid.uuid4())))
 
         order = ORDER.replace("M-1", f"M-{can_read}").replace("E-1", f"E-{can_read}")
@@ -107,8 +99,7 @@ async def run_on_shared_books(net):
 
 async def catch_up(hub):
     books = hub.gateway.freezes.restrictions.books
-    while not await wait_for_ledger_height(books, hub.gateway.monitor.wallet):
-        pass
+    await wait_until_async(lambda: wait_for_ledger_height(books, hub.gateway.monitor.wallet))
 
 
 async def test_freeze_ends_a_queued_payment_and_delays_a_return(net, customer):

@@ -11,6 +11,7 @@ from localnet.errors import ScriptError
 from localnet.gateway import LocalGateway
 from localnet.network import ChildProcess, LocalNetwork, tallystick_command
 from localnet.releases import unpack_previous_release
+from localnet.waiting import wait_until_async
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.json_format import receipt_from_bytes
@@ -24,7 +25,7 @@ from tallystick.services.iso.payment.payment_submission import PaymentSubmitter
 from tallystick.services.iso.store.message_store import find_messages
 from tallystick.testing import free_base_port, running_network
 from tests.e2e.gateway.gateway_crashes import back_up_store, restore_store
-from tests.e2e.gateway.instant_banks import LEAD_MS, Bank, find_uetr, wait_for
+from tests.e2e.gateway.instant_banks import LEAD_MS, Bank, find_uetr
 from tests.e2e.gateway.stepped_gateway import fetch_payee_balance
 from tests.unit.network.iso20022.samples import DAY
 from tests.unit.services.iso.instant_samples import INSTANT, build_answer, summarize
@@ -75,7 +76,7 @@ async def test_payment_that_is_processed_twice_has_one_provable_outcome(net, ban
         accepted, refused = a.build(b, **{DAY: "2099-01-01"}), a.build(b, lead_ms=0)
         paying, uetr = asyncio.create_task(a.pay(b, accepted, answer="")), find_uetr(accepted)
         assert await a.pay(b, refused) == ("RJCT FF01", None)
-        await wait_for(lambda: b.heard["offers", uetr])
+        await wait_until_async(lambda: b.heard["offers", uetr])
         database = a.gateway.offers.offers.database
         rows = await database.read(find_messages, [derive_payment_id("pacs.008", uetr)])
         b.send(build_answer(uetr))
@@ -126,7 +127,7 @@ async def test_large_file_delays_no_instant_payment(banks, monkeypatch):
     monkeypatch.setattr(Intake, "_store_messages", read_slowly)
     async with a.run(answer_s=30), b.run():
         files = {x: x.send(x.build(y, **{INSTANT: ""}) + " " * 40_000) for x, y in ((a, b), (b, a))}
-        await wait_for(lambda: len(reading) == 2)
+        await wait_until_async(lambda: len(reading) == 2)
         for padding in "", " " * 40_000:
             assert await a.pay(b, a.build(b, lead_ms=3 * LEAD_MS) + padding) == SETTLED
             body = (a.build(b) + padding).encode()
@@ -157,7 +158,7 @@ async def test_crash_and_restore_at_each_step_change_no_answer(net, banks, monke
                 }
                 offered, *_ = uetrs = list(map(a.send, texts.values()))
                 b.answers[offered] = ""
-                await wait_for(lambda: len(stuck) == 2 and b.heard["offers", offered])
+                await wait_until_async(lambda: len(stuck) == 2 and b.heard["offers", offered])
         crashed = back_up_store(a.local.folder)
         b.send(build_answer(offered))
         for backup in (None, crashed, empty):
@@ -180,12 +181,12 @@ async def test_nothing_is_rejected_without_a_quorum(net, banks):
     async with a.run(open_after_s=1), b.run():
         text, deadline_ms = a.build(b), unix_ms() + LEAD_MS + 8_000
         paying, uetr = asyncio.create_task(a.pay(b, text, answer="")), find_uetr(text)
-        await wait_for(lambda: b.heard["offers", uetr])
+        await wait_until_async(lambda: b.heard["offers", uetr])
         await asyncio.to_thread(net.stop_node, node)
         try:
             b.send(build_answer(uetr))
             old = a.send(a.build(b, lead_ms=-60_000))
-            await wait_for(
+            await wait_until_async(
                 lambda: (
                     a.heard["out", uetr] and a.heard["out", old] and unix_ms() > deadline_ms + 1_000
                 )
@@ -230,7 +231,7 @@ async def test_previous_release_refuses_offers_and_pays_as_before(banks, old_gat
     async with a.run():
         assert await a.pay(c, a.build(c, lead_ms=3 * LEAD_MS)) == ("RJCT CNOR", None)
         uetr = c.send(c.build(a, lead_ms=-60_000))
-        await wait_for(
+        await wait_until_async(
             lambda: c.read_folders() or (c.list_statuses("out", uetr) and a.heard["received", uetr])
         )
         assert (c.list_statuses("out", uetr), a.heard["offers", uetr]) == (["ACSC"], [])

@@ -8,13 +8,14 @@ import subprocess
 import time
 import uuid
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from signal import SIGTERM
 
 import pytest
 
 from localnet.gateway import LocalGateway, get_root_account, open_root_wallet
 from localnet.network import ChildProcess, LocalNetwork, tallystick_command
+from localnet.waiting import wait_until
 from tallystick.network.iso20022.messages import read
 from tests.e2e.gateway.stepped_gateway import read_statuses
 from tests.unit.network.iso20022.samples import INTERBANK_AGENTS, UETR, agent_xml, sample_document
@@ -38,13 +39,14 @@ def wait_for_bookings(hub: LocalGateway, uetrs: list[str]) -> dict[str, int]:
     """Wait for as many camt.054 notifications as payments, and return the count for each
     payment.
     """
-    deadline, counts = time.monotonic() + 120, Counter[str]()
-    while counts.total() < len(uetrs) and time.monotonic() < deadline:
-        time.sleep(0.1)
+
+    def count_bookings() -> Counter[str]:
         texts = [file.read_text() for file in hub.place("booked").glob("*.xml")]
         counts = Counter(uetr for text in texts for uetr in re.findall("<UETR>(.*?)</UETR>", text))
-        counts = Counter({uetr: counts[uetr] for uetr in uetrs if uetr in counts})
-    return dict(counts)
+        return Counter({uetr: counts[uetr] for uetr in uetrs if uetr in counts})
+
+    wait_until(lambda: count_bookings().total() >= len(uetrs), "notifications are missing")
+    return dict(count_bookings())
 
 
 @pytest.fixture(scope="module")
@@ -77,13 +79,6 @@ def get_payee_balance(network: LocalNetwork) -> int:
         return bank.balance(confirmed=True).minor.get("EUR", 0)
 
 
-def wait_for(condition: Callable[[], bool], description: str) -> None:
-    deadline = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < deadline, description
-        time.sleep(0.05)
-
-
 def test_posted_message_settles_and_duplicate_gets_same_response(
     network: LocalNetwork, hubs: tuple[LocalGateway, LocalGateway]
 ) -> None:
@@ -91,7 +86,7 @@ def test_posted_message_settles_and_duplicate_gets_same_response(
     hub, payee_hub = hubs
     (uetr,) = new_uetrs(1)
     balance_before = get_payee_balance(network)
-    wait_for(lambda: "ACSC" in post_message(hub, build_message(uetr)), "the payment is settled")
+    wait_until(lambda: "ACSC" in post_message(hub, build_message(uetr)))
     first_response = hub.call("POST", "/v1/iso20022", build_message(uetr))
     assert hub.call("POST", "/v1/iso20022", build_message(uetr)) == first_response
     assert hub.call("GET", f"/v1/iso20022/{uetr}") == first_response
@@ -100,7 +95,7 @@ def test_posted_message_settles_and_duplicate_gets_same_response(
     assert wait_for_bookings(hub, [uetr]) == {uetr: 1}
     (position,) = re.findall("<ClrSysRef>(.*?)</ClrSysRef>", first_response[1].decode())
     assert len(list(hub.place("booked").glob(f"054-{position}-*.xml"))) == 1
-    wait_for(lambda: any(payee_hub.place("received").glob("*.xml")), "bank B has the message")
+    wait_until(lambda: any(payee_hub.place("received").glob("*.xml")))
     (file,) = payee_hub.place("received").glob("*.xml")
     (message,) = read([file.read_bytes()])
     (sent,) = read([build_message(uetr)])
@@ -118,10 +113,8 @@ def post_until_final(hub: LocalGateway, message: bytes) -> str:
 
     A request waits only a few seconds, so a slow gateway returns PDNG or no status.
     """
-    deadline = time.monotonic() + 120
-    while not re.search("<(TxSts|Conf)>(?!PDNG)", response := post_message(hub, message)):
-        assert time.monotonic() < deadline, response
-    return response
+    final_status = re.compile("<(TxSts|Conf)>(?!PDNG)")
+    return wait_until(lambda: final_status.search(post_message(hub, message))).string
 
 
 def are_all_settled(hub: LocalGateway, uetrs: list[str]) -> bool:
@@ -145,19 +138,19 @@ def test_each_order_is_paid_once_despite_crashes_mid_file(
     hub.hand_in("again.xml", join_messages([build_message(uetr) for uetr in uetrs]))
     hub.start()
     network.start(follower)
-    wait_for(lambda: are_all_settled(hub, uetrs), "all are settled")
+    wait_until(lambda: are_all_settled(hub, uetrs))
     statuses_by_uetr = read_statuses(hub)
     assert all(statuses_by_uetr[uetr].count("ACSC") == 1 for uetr in uetrs)
     assert not any("RJCT" in statuses_by_uetr[uetr] for uetr in uetrs)
     assert get_payee_balance(network) == balance_before + 100 * PAYMENTS
     assert wait_for_bookings(hub, uetrs) == dict.fromkeys(uetrs, 1)
     received_dir = payee_hub.place("received")
-    wait_for(lambda: len(list(received_dir.glob("*.xml"))) >= PAYMENTS, "bank B has the messages")
+    wait_until(lambda: len(list(received_dir.glob("*.xml"))) >= PAYMENTS)
 
 
 def test_recall_is_pending_if_settled_and_rejected_if_unknown(hub: LocalGateway) -> None:
     (uetr,) = new_uetrs(1)
-    wait_for(lambda: "ACSC" in post_message(hub, build_message(uetr)), "the payment is settled")
+    wait_until(lambda: "ACSC" in post_message(hub, build_message(uetr)))
     recall = build_message(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-1</Id>")
     assert "<Conf>PDCR</Conf>" in post_until_final(hub, recall)
     (unknown_uetr,) = new_uetrs(1)
@@ -175,21 +168,16 @@ def test_declined_recall_ends_with_payee_banks_reason(
 ) -> None:
     hub, payee_hub = hubs
     uetr, unknown_uetr = new_uetrs(2)
-    wait_for(lambda: "ACSC" in post_message(hub, build_message(uetr)), "the payment is settled")
-    wait_for(
-        lambda: f"<UETR>{uetr}" in read_folder_text(payee_hub, "received"), "bank B has the payment"
-    )
+    wait_until(lambda: "ACSC" in post_message(hub, build_message(uetr)))
+    wait_until(lambda: f"<UETR>{uetr}" in read_folder_text(payee_hub, "received"))
     recall = build_message(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-4</Id>")
     assert "<Conf>PDCR</Conf>" in post_until_final(hub, recall)
-    wait_for(
-        lambda: f"<OrgnlUETR>{uetr}" in read_folder_text(payee_hub, "received"),
-        "bank B has the recall",
-    )
+    wait_until(lambda: f"<OrgnlUETR>{uetr}" in read_folder_text(payee_hub, "received"))
     post_message(payee_hub, build_message(uetr, name="camt.029.001.09"))
-    wait_for(lambda: "<Conf>RJCR</Conf>" in post_message(hub, recall), "the recall ends")
+    wait_until(lambda: "<Conf>RJCR</Conf>" in post_message(hub, recall))
     assert "<Cd>CUST</Cd>" in post_message(hub, recall)
     stray = build_message(unknown_uetr, name="camt.029.001.09")
-    wait_for(lambda: "No payment with the UETR" in post_message(payee_hub, stray), "it is refused")
+    wait_until(lambda: "No payment with the UETR" in post_message(payee_hub, stray))
 
 
 def test_order_without_uetr_can_be_returned_and_recalled(
@@ -201,15 +189,13 @@ def test_order_without_uetr_can_be_returned_and_recalled(
     orders = sample_document("pain.001.001.09").replace(
         "<Cdtr>", agent_xml("CdtrAgt", "BANKFRPP") + "<Cdtr>"
     )
-    wait_for(
-        lambda: post_message(hub, orders.encode()).count(">ACSC<") == 2, "both orders are settled"
-    )
+    wait_until(lambda: post_message(hub, orders.encode()).count(">ACSC<") == 2)
 
     def list_arrived_uetrs() -> list[str]:
         texts = (file.read_text() for file in payee_hub.place("received").glob("*.xml"))
         return [re.findall("<UETR>(.*?)<", text)[0] for text in texts if "Anna Blau" in text]
 
-    wait_for(lambda: len(list_arrived_uetrs()) == 2, "bank B has the messages")
+    wait_until(lambda: len(list_arrived_uetrs()) == 2)
     uetr, kept_uetr = list_arrived_uetrs()
 
     def build_return(uetr: str, amount: str) -> bytes:
@@ -218,22 +204,12 @@ def test_order_without_uetr_can_be_returned_and_recalled(
             INTERBANK_AGENTS.encode(), agents.encode()
         )
 
-    wait_for(
-        lambda: "AM09" in post_message(payee_hub, build_return(kept_uetr, "20.51")),
-        "too much is not given back",
-    )
-    wait_for(
-        lambda: "ACSC" in post_message(payee_hub, build_return(uetr, "20.00")),
-        "the return is settled",
-    )
+    wait_until(lambda: "AM09" in post_message(payee_hub, build_return(kept_uetr, "20.51")))
+    wait_until(lambda: "ACSC" in post_message(payee_hub, build_return(uetr, "20.00")))
     assert get_payee_balance(network) == balance_before + 2 * 20_50 - 20_00
-    wait_for(
-        lambda: f"<OrgnlUETR>{uetr}" in read_folder_text(hub, "received"), "bank A has the return"
-    )
+    wait_until(lambda: f"<OrgnlUETR>{uetr}" in read_folder_text(hub, "received"))
     recall = build_message(uetr, name="camt.056.001.08").replace(b"<Id>M-1</Id>", b"<Id>R-3</Id>")
-    wait_for(
-        lambda: "20.00 of 20.50 EUR was returned" in post_message(hub, recall), "the recall ends"
-    )
+    wait_until(lambda: "20.00 of 20.50 EUR was returned" in post_message(hub, recall))
 
 
 def read_folder_text(hub: LocalGateway, name: str) -> str:
@@ -245,7 +221,7 @@ def test_report_request_returns_account_report(hub: LocalGateway) -> None:
         "<Acct>.*</Acct>|<RptgPrd>.*</RptgPrd>", "", sample_document("camt.060.001.05")
     )
     request = template.replace("camt.053", "camt.052").encode()
-    wait_for(lambda: "<BkToCstmrAcctRpt>" in post_message(hub, request), "the report comes")
+    wait_until(lambda: "<BkToCstmrAcctRpt>" in post_message(hub, request))
 
 
 def run_screening_command(hub: LocalGateway, *args: str) -> dict:
@@ -279,9 +255,7 @@ def test_both_banks_flag_sanctioned_name_in_message(
         # No limit row enforces screening on this network, so the payment settles.
         assert "ACSC" in post_until_final(hubs[0], message)
         for hub in hubs:
-            wait_for(
-                lambda hub=hub: run_screening_command(hub, "status")["hits"]["open"] == 1, hub.bank
-            )
+            wait_until(lambda hub=hub: run_screening_command(hub, "status")["hits"]["open"] == 1)
     finally:
         for service in services:
             service.stop()

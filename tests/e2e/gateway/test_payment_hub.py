@@ -7,7 +7,6 @@ import re
 import shlex
 import shutil
 import subprocess
-import time
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -17,6 +16,7 @@ from typer.testing import CliRunner
 
 from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork, tallystick_command
+from localnet.waiting import wait_until, wait_until_async
 from tallystick.__main__ import app
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
@@ -131,10 +131,12 @@ async def test_expired_signed_payment_reports_later_settlement(net, gateway_dir,
     execute_sql(gateway_dir, "UPDATE iso_messages SET came_ms = came_ms - 86400000")
     await pay_directly(net, uetr)
     async with run_gateway(gateway_dir) as gateway:
-        deadline = time.monotonic() + 120
-        while (statuses := await gateway.process_messages()) in ([], ["PDNG"]):
-            assert time.monotonic() < deadline
-        assert statuses == ["ACSC"]
+
+        async def find_final_statuses():
+            statuses = await gateway.process_messages()
+            return None if statuses == ["PDNG"] else statuses
+
+        assert await wait_until_async(find_final_statuses) == ["ACSC"]
 
 
 async def test_gateway_waits_while_payment_history_is_unavailable(gateway_dir, monkeypatch):
@@ -244,11 +246,12 @@ def test_guide_commands_settle_payments_between_gateways(net, monkeypatch):
             Path("messages/in/.payment.xml").write_text(build_message(folder_uetr))
             Path("messages/in/.payment.xml").rename("messages/in/payment.xml")
             Path("payment.xml").write_text(build_message(cli_uetr))
-            deadline = time.monotonic() + 120
-            while read_settled_uetrs(Path("messages/out")) != {folder_uetr, cli_uetr}:
-                assert time.monotonic() < deadline
+
+            def are_both_settled() -> bool:
                 CliRunner().invoke(app, shlex.split(send_command)[1:])
-                time.sleep(0.1)
+                return read_settled_uetrs(Path("messages/out")) == {folder_uetr, cli_uetr}
+
+            wait_until(are_both_settled, interval_s=0.1)
             assert "<TxSts>ACSC</TxSts>" in run_cli(send_command)
         finally:
             gateway.terminate()

@@ -20,7 +20,6 @@ from tallystick.network.proofs.governance_records import APPOINTMENT, ROLE
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import TwoAbove
 from tallystick.testing import running_network
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 GOVERNOR = "--as central-bank"
 READING_GOVERNOR = f"{GOVERNOR} --token-file governor.jwt"

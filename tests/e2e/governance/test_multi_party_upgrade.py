@@ -16,7 +16,6 @@ from tallystick.server.auth.tokens import Scope
 from tallystick.testing import RunningNetwork, limit_logging_to_errors
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 OTHER_BANKS = ("bank-b", "bank-c", "bank-d")
 """The banks whose nodes refuse the governor's token. Only bank-a's node accepts it."""

@@ -9,7 +9,6 @@ from typer.testing import CliRunner
 from tallystick import LocalSigner, Wallet
 from tallystick.__main__ import app
 from tallystick.testing import running_network
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 
 def run_change(account, key, *options):

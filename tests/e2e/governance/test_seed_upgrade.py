@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from localnet.network import wait_until
+from localnet.waiting import wait_until
 from tallystick import LocalSigner, Settled
 from tallystick.network.proofs.aml_findings import blinds_for
 from tallystick.network.proofs.state_proof import derive_blinding_salt
@@ -22,7 +22,6 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.testing import RunningNetwork, running_network
 from tests.e2e.commands import run_command_line
 from tests.e2e.credentials import http_get
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 
 @pytest.fixture

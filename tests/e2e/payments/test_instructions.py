@@ -42,7 +42,6 @@ from tallystick.wallet.core.payment_request import Share
 from tallystick.wallet.history.entries import LineAnswer
 from tallystick.wallet.history.receipt_checks import verify_history_line
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 GUIDES = Path(__file__).resolve().parents[3] / "docs/guides"
 HIGH_LIMITS = {"one_payment": "9000000.00", "in_24_hours": "90000000.00"}

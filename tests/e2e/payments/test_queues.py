@@ -24,7 +24,6 @@ from tallystick.network.wire.transactions.queues import date_to_number
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.history.business_closes import fetch_early_closes
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 GUIDE = (Path(__file__).resolve().parents[3] / "docs/guides/manage-liquidity.md").read_text("utf-8")
 

@@ -22,7 +22,6 @@ import pytest
 from tallystick import Deal, LocalSigner, Outcome, RestrictionFlag, Wallet
 from tallystick.common.clock import unix_ms
 from tallystick.testing import RunningNetwork, running_network
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 SEED = 47
 LIMITS = {"one_payment": "100.00", "in_24_hours": "90000.00", "people_decide": "5000.00"}

@@ -21,7 +21,6 @@ from tallystick.wallet.core import approvals
 from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.history.approvals import ApprovalPending
 from tests.e2e.commands import run_command_line
-from tests.wallet_timeouts import long_wallet_timeouts  # noqa: F401  # a fixture
 
 
 @pytest.fixture(scope="module")

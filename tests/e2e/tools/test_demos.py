@@ -12,6 +12,7 @@ import pytest
 import demo
 from demos.network import Demo
 from localnet.releases import find_release_unavailable_reason
+from localnet.waiting import TIMEOUT_S
 from tests import forked_demo
 from tests.e2e.tools import observability
 from tests.selection import mark_long_after
@@ -96,7 +97,7 @@ def test_demo_succeeds_and_leaves_no_processes(name: str, engine: str, tmp_path:
             capture_output=True,
             text=True,
             check=False,
-            timeout=840,
+            timeout=7 * TIMEOUT_S,
         )
     assert result.returncode == 0, result.stdout + result.stderr
     summary = json.loads(summary_file.read_text())

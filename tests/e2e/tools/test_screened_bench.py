@@ -2,7 +2,11 @@
 
 import json
 
+import pytest
+
 from benches import screened
+
+pytestmark = pytest.mark.allow_lag
 
 
 def test_concurrent_clean_payments_all_settle(tmp_path):

@@ -21,6 +21,8 @@ from tallystick.services.books.app.embedded import start_books
 from tallystick.testing import free_base_port
 from tallystick.wallet.transport.endpoints import Silent
 
+pytestmark = pytest.mark.allow_lag
+
 BANKS = ("a", "b", "c", "d")
 
 

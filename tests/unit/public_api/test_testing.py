@@ -7,6 +7,8 @@ import pytest
 from tallystick import Expired, NotTaken, Rejected, Settled, verify_receipt
 from tallystick.testing import RunningNetwork, free_base_port
 
+pytestmark = pytest.mark.allow_lag
+
 
 async def test_app_pays_and_reads_balance(tallystick_network: RunningNetwork) -> None:
     network = tallystick_network

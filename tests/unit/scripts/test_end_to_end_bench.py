@@ -11,6 +11,8 @@ from benches.payment_hubs import GatewayAddress, PaymentHubs, generate_new_payme
 from benches.screened_network import write_sanctions_list
 from localnet.errors import ScriptError
 
+pytestmark = pytest.mark.allow_lag
+
 
 @pytest.mark.parametrize(
     ("statuses", "error"),
