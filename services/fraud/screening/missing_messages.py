@@ -23,6 +23,7 @@ from tallystick.services.books.compliance.cases.unlisted_hits import (
 )
 from tallystick.services.books.compliance.screening.tables import SETTINGS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.db.server_identity import read_server_identity
 from tallystick.services.fraud.screening.screener import Screener
 
 _SEARCH: Final = table("passed_position", *map(column, ("position", "exempt_banks", "grace_ms")))
@@ -40,6 +41,7 @@ class MissingMessages:
         self._books, self._vault, self._clock_ms = screener.books, screener.vault, clock_ms
         self._position = self._seen_position = self._seen_ms = 0
         """The credits up to `_seen_position` are checked a grace period after `_seen_ms`."""
+        self._server = ""
 
     async def hold_credits(self) -> bool:
         """Check a page of credits whose grace period is over, and return whether more are due."""
@@ -57,6 +59,8 @@ class MissingMessages:
         connection, now_ms = snapshot.connection, self._clock_ms()
         if (search := connection.execute(_SEARCH_QUERY).first()) is None:
             return [], self._position, False
+        if (server := read_server_identity(connection)) != self._server:  # hits may be lost
+            self._server, self._position, self._seen_position = server, 0, 0
         if (after := max(self._position, search.position)) >= self._seen_position:
             self._seen_position, self._seen_ms = snapshot.last_position, now_ms
         if now_ms - self._seen_ms < search.grace_ms:

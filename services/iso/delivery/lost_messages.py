@@ -6,7 +6,8 @@ commitment on the ledger and `inbound_delivery` delivers it as usual. A credit t
 message after a grace period gets a case (`cases.unlisted_hits`).
 
 The position up to which payments have been checked is in the same store. A restore moves it back,
-and a message that is erased later is not requested again.
+and a message that is erased later is not requested again. The search runs ahead of that position in
+memory, which is valid only for the database server on which it started.
 """
 
 import asyncio
@@ -45,6 +46,7 @@ from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.db.changes import FALLBACK_S, Topic
+from tallystick.services.db.server_identity import read_server_identity
 from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.screening.unapplied_credits import (
     derive_received_key,
@@ -108,6 +110,8 @@ class LostMessages:
         self._position: int | None = None
         """The ledger position up to which payments have been read."""
         self._missing: dict[CreditLeg, MissingMessage] = {}
+        self._server = ""
+        """The database server on which the search started."""
         self._saved_position = self._saved_ms = self._retried_ms = 0
 
     async def start(self) -> int:
@@ -115,13 +119,16 @@ class LostMessages:
         for name in self._exempt_names:
             if await self._books.find_bank(name) is None:
                 log.warning("banks_without_messages names an unknown bank", name=name)
+        server = await self._books.database.read(read_server_identity)
+        if server != self._server:
+            self._server, self._missing = server, {}
         since_ms = self._clock_ms() - FIRST_SEARCH_MS
         self._saved_position = position = await self._books.run_query(_starting_position, since_ms)
         await self._save(position, await self._find_exempt_banks())
         return position
 
     async def _save(self, position: int, exempt_banks: Sequence[int]) -> None:
-        values = self._saved_position, position, exempt_banks, self._grace_ms
+        values = self._server, self._saved_position, position, exempt_banks, self._grace_ms
         await self._books.database.write(_save_position, *values)
         self._saved_position = position
 
@@ -139,8 +146,8 @@ class LostMessages:
     async def recover(self) -> None:
         """Check the newly settled payments, request the missing messages, and open cases."""
         now_ms, exempt_banks = self._clock_ms(), await self._find_exempt_banks()
-        if await self._books.database.read(_read_position) != self._saved_position:
-            self._position = None  # after `repeat_search` or a failover
+        if await self._books.database.read(self._must_restart):
+            self._position = None
         self._position = position = await self.start() if self._position is None else self._position
         with suppress(Refused):  # a gap ahead must not delay the credits before it
             has_more = True
@@ -156,6 +163,11 @@ class LostMessages:
             position = min((leg.position - 1 for leg in self._missing), default=position)
             await self._save(position, exempt_banks)
             self._saved_ms = now_ms
+
+    def _must_restart(self, connection: Connection) -> bool:
+        """Return whether a failover, a restore or `repeat_search` has invalidated the progress."""
+        is_other_server = read_server_identity(connection) != self._server
+        return is_other_server or _read_position(connection) != self._saved_position
 
     async def _find_exempt_banks(self) -> list[int]:
         return [
@@ -294,8 +306,15 @@ def _starting_position(snapshot: ReadSnapshot, since_ms: int) -> int:
 
 
 def _save_position(
-    connection: Connection, previous: int, position: int, exempt_banks: Sequence[int], grace_ms: int
+    connection: Connection,
+    server: str,
+    previous: int,
+    position: int,
+    exempt_banks: Sequence[int],
+    grace_ms: int,
 ) -> None:
+    if read_server_identity(connection) != server:
+        raise OperationalError("the database has failed over during the search")
     connection.execute(select(GATEWAY.c.number).with_for_update())  # one writer at a time
     if (stored := _read_position(connection)) is not None and stored != previous:
         position = stored

@@ -3,6 +3,7 @@
 import pytest
 from sqlalchemy import select
 
+from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.books.compliance.cases import credit_legs
 from tallystick.services.books.compliance.screening import hits
@@ -61,6 +62,32 @@ async def test_request_survives_an_outage_and_a_restart(fake_ledger, tmp_path):
         await birch.sender.close()
         birch.start()
         await birch.lost_messages.recover()
+        assert await birch.index_and_deliver() == 1
+
+
+@pytest.mark.parametrize("is_during_pass", [False, True])
+async def test_failover_repeats_the_search_since_the_stored_position(
+    fake_ledger, tmp_path, monkeypatch, is_during_pass
+):
+    async def fail_over(*_):
+        await lose_messages(birch)
+        monkeypatch.setattr(lost_messages, "read_server_identity", lambda _: "standby")
+
+    async with open_gateways(tmp_path, fake_ledger, ALDER, BIRCH) as (alder, birch):
+        search = birch.lost_messages
+        await search.recover()
+        await announce_and_settle(fake_ledger, alder)
+        await birch.index()
+        await search.recover()
+        if is_during_pass:
+            fake_ledger.now_ms += lost_messages.SAVE_INTERVAL_MS
+            with monkeypatch.context() as patch:
+                patch.setattr(search, "_handle_missing", fail_over)
+                with pytest.raises(OperationalError):
+                    await search.recover()
+        else:
+            await fail_over()
+        await search.recover()
         assert await birch.index_and_deliver() == 1
 
 
