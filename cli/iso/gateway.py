@@ -256,7 +256,7 @@ def trace_payment(
         message_type, own_uetr, attempt = parse_uetr_id(trace.id) or ("payment", None, 1)
         lines += ["", f"{trace.direction} {message_type} {own_uetr or uetr}, attempt {attempt}"]
         steps = []
-        for kind, time_ms, title, detail, _ in trace.steps:
+        for kind, time_ms, title, detail, *_ in trace.steps:
             time = None if time_ms is None else _format_time(time_ms)
             steps.append({"kind": kind, "time": time, "title": title, "detail": detail})
             lines.append(escape_controls(f"  {time or '':24}  {title}. {detail}").rstrip())

@@ -11,7 +11,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.payment_status import REJECTED, SETTLED, Verdict
 from tallystick.services.iso.store import order_files, outbox_store
-from tallystick.services.iso.store.offer_store import Offer
+from tallystick.services.iso.store.offer_state import Offer, OfferState
 
 _CODES: Final = (
     "AB03 AB08 AC01 AC02 AC03 AG01 AG03 AG09 AG10 AG11 AGNT AM02 AM03 AM04 AM05 AM09 AM12 AM14 DS02 "
@@ -123,8 +123,8 @@ class GatewayMetrics:
 
     def count_offer(self, offer: Offer) -> None:
         """Count an offer's final status. Only the instance that has stored it may call this."""
-        failure = "refused" if offer.refusal else "unpaid" if offer.answered_ms else "unanswered"
-        self._offers.labels("settled" if offer.status == SETTLED else failure).inc()
+        failure = "refused" if offer.refusal else "unpaid" if offer.was_accepted else "unanswered"
+        self._offers.labels("settled" if offer.state is OfferState.SETTLED else failure).inc()
 
     def count_status(self, verdict: Verdict, received_ms: int) -> None:
         """Count a payment's status. Only the instance that has stored it may call this."""

@@ -7,6 +7,7 @@ applies its own visibility rules. Only a compliance officer learns why screening
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from heapq import merge
 from typing import Any, Final, Literal, NamedTuple
 
@@ -63,6 +64,14 @@ StepKind = Literal[
 ]
 
 
+class StepRole(Enum):
+    """Identifies a step that its kind does not distinguish from others."""
+
+    EARLIER_ATTEMPT = auto()
+    QUEUE_ENTRY = auto()
+    STATUS_REPORT = auto()
+
+
 class Step(NamedTuple):
     """One event in a payment's history."""
 
@@ -73,6 +82,7 @@ class Step(NamedTuple):
     detail: str = ""
     path: str = ""
     """The page that has more about it."""
+    role: StepRole | None = None
 
 
 class Wait(NamedTuple):
@@ -99,11 +109,8 @@ class Timeline:
     cases: Sequence[int] = ()
 
 
-QUEUED_TITLE: Final = "Queued"
-EARLIER_ATTEMPT: Final = "Earlier attempt"
-REPORTED_TITLE: Final = "Reported to your payment hub"
 _PENDING_TITLES: Final = {
-    PendingState.QUEUED: QUEUED_TITLE,
+    PendingState.QUEUED: "Queued",
     PendingState.REVIEW: "Held for review",
     PendingState.CAPTURE: "Authorized",
     PendingState.COUNTERPARTY: "Committed to the deal",
@@ -288,7 +295,9 @@ class _TimelineBuilder:
             if outcome.status is Status.SETTLED:
                 step = Step("settled", time_ms, "Settled", f"Final in block {place.height:,}.")
             elif outcome.hold_outcome is not None and self._pending is not None:
-                step = Step("queued", time_ms, _PENDING_TITLES[PendingState(self._pending.state)])
+                state = PendingState(self._pending.state)
+                role = StepRole.QUEUE_ENTRY if state is PendingState.QUEUED else None
+                step = Step("queued", time_ms, _PENDING_TITLES[state], role=role)
             else:
                 title = "Expired" if outcome.status is Status.EXPIRED else "Rejected"
                 if outcome.reason in (RejectReason.CANCELLED, RejectReason.REVOKED):
@@ -408,9 +417,16 @@ def _iter_departure(progress: MessageProgress | None) -> Iterator[Step]:
         yield Step("delivered", progress.delivered_ms, "Delivered to your payment hub")
     if progress is not None and progress.reported is not None:
         status, time_ms = progress.reported
-        yield Step("delivered", time_ms, REPORTED_TITLE, f"Status {status}.")
+        yield Step(
+            "delivered",
+            time_ms,
+            "Reported to your payment hub",
+            f"Status {status}.",
+            role=StepRole.STATUS_REPORT,
+        )
 
 
 def _describe_failed_attempt(attempt: IndexedPayment) -> Step:
     title = advice_for_entry(attempt).title
-    return Step("failed", attempt.time_ms, EARLIER_ATTEMPT, title, f"/payments/{attempt.place}")
+    path = f"/payments/{attempt.place}"
+    return Step("failed", attempt.time_ms, "Earlier attempt", title, path, StepRole.EARLIER_ATTEMPT)

@@ -12,11 +12,12 @@ from typing import Final, NamedTuple
 from msgspec import structs
 
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice
+from tallystick.services.iso.interbank.reply_kinds import (
+    ALREADY_PAID,
+)
 from tallystick.services.iso.store.interbank_store import Row, State
 
 CONFLICTING_MESSAGE: Final = "a different message was already accepted for this payment"
-ALREADY_PAID: Final = "this payment has already been made"
-"""Starts a rejection whose values may only confirm the message of an existing payment."""
 _HEADER: Final = re.compile(r"<GrpHdr><MsgId>([^<]*)</MsgId><CreDtTm>([^<]*)</CreDtTm>")
 _DATE: Final = re.compile(r"(?<=<IntrBkSttlmDt>)[^<]*")
 _TEXT: Final = 'the accepted copy has CreDtTm "{1}", IntrBkSttlmDt "{2}" and MsgId "{0}"'

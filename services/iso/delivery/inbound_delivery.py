@@ -61,6 +61,9 @@ from tallystick.services.iso.screening.delivery_gate import (
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import ROWS, Key, Row, State, decode_row
 from tallystick.services.iso.store.interbank_tables import PASSED
+from tallystick.services.iso.store.offer_state import (
+    OfferOutcome,
+)
 from tallystick.services.iso.store.outbox_store import OutboxEntry, delete_entries
 from tallystick.services.iso.store.stored_messages import decrypt_intact
 from tallystick.services.personal_data.vault import Vault
@@ -299,7 +302,8 @@ class InboundDelivery:
         """
         repeat_search(connection, min(offers))
         requests = {item.row.key: item.request_key for item in offers.values()}
-        keys = offer_store.end_unanswered_offers(connection, requests, self._clock_ms())
+        events = dict.fromkeys(requests, OfferOutcome.PAID_WITHOUT_ANSWER)
+        keys = [item.key for item in offer_store.apply_events(connection, events, self._clock_ms())]
         interbank_store.mark_unapplied(connection, keys)
         delete_requests(connection, [requests[key] for key in keys])
 

@@ -28,12 +28,13 @@ from tallystick.services.iso.delivery.sender import (
     SentContents,
 )
 from tallystick.services.iso.interbank.envelope import (
-    AWAITS_ANSWER,
     OFFER,
-    OFFER_DEFERRED,
     OFFER_POLL,
     Batch,
     Notice,
+)
+from tallystick.services.iso.interbank.reply_kinds import (
+    ReplyKind,
 )
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.payment_status import BANK_UNREACHABLE, DUPLICATE_UETR
@@ -45,7 +46,6 @@ ROUND_S_MAX: Final = 7.0
 """Time after which every offer in an envelope has expired."""
 POLLED_MAX: Final = 10_000
 """Number of offers that are remembered as stored by the other bank. Others are sent again."""
-_AWAITS_ANSWER: Final = DeliveryFailure(RETRYABLE, AWAITS_ANSWER)
 
 
 @dataclass(eq=False, slots=True)
@@ -132,7 +132,8 @@ class OfferSender(InterbankSender):
                 offers.append(structs.replace(item, name=OFFER))
         results = await self._post_batch(bank, Batch(1, (*offers,), (*polls,)), batch, contents)
         for item in batch.payments:
-            if results[item.payment] == _AWAITS_ANSWER:
+            reply = results[item.payment]
+            if isinstance(reply, DeliveryFailure) and reply.kind is ReplyKind.OFFER_STORED:
                 self._polled.put((bank, item.payment, hash(item.document)), None)
         return results
 
@@ -140,9 +141,9 @@ class OfferSender(InterbankSender):
 def _to_final_result(reply: Row | DeliveryFailure) -> Row | DeliveryFailure:
     if isinstance(reply, Row) or reply.code == DUPLICATE_UETR:
         return reply
-    if reply.message in (AWAITS_ANSWER, OFFER_DEFERRED):
+    if reply.kind in (ReplyKind.OFFER_STORED, ReplyKind.OFFER_DEFERRED):
         verdict = instant_terms.NO_ANSWER
-    elif reply.code == "FF01" and OFFER in reply.message:  # from an earlier release
+    elif reply.kind is ReplyKind.OFFERS_UNSUPPORTED:
         verdict = instant_terms.NOT_SUPPORTED
     elif reply.is_final:
         return DeliveryFailure(instant_terms.normalize_refusal_code(reply.code), reply.message)

@@ -5,7 +5,6 @@ Only a block after the deadline does, if no earlier block is missing.
 """
 
 import asyncio
-from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -42,7 +41,13 @@ from tallystick.services.iso.screening.unapplied_credits import (
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Side, State
 from tallystick.services.iso.store.interbank_tables import OFFERS, PASSED
-from tallystick.services.iso.store.offer_store import Offer, to_offer_entry
+from tallystick.services.iso.store.offer_state import (
+    WITHOUT_POSTING,
+    Offer,
+    OfferOutcome,
+    OfferState,
+)
+from tallystick.services.iso.store.offer_store import to_offer_entry
 from tallystick.services.iso.store.outbox_store import OutboxEntry
 from tallystick.services.iso.store.search_tokens import compute_text_tokens
 from tallystick.services.iso.store.stored_messages import decrypt_intact
@@ -55,10 +60,11 @@ EARLIEST_BLOCK_MS: Final = 300_000
 """How long before its deadline a payment's block can be dated, if block time lags."""
 
 NOT_POSTED: Final = Verdict(
-    "ACWP", None, "The payment has settled. Credit no customer until its message arrives."
+    WITHOUT_POSTING, None, "The payment has settled. Credit no customer until its message arrives."
 )
 _UNDECIDED: Final = Verdict(PENDING, None, "The outcome of the payment is not known yet.")
 _DELIVERED: Final = State.QUEUED, State.ENDED
+_REPORTED: Final = OfferState.WITHHELD, OfferState.SETTLED, OfferState.REJECTED
 
 log = structlog.get_logger("iso")
 
@@ -89,29 +95,25 @@ class OfferStatuses:
 
     async def report_due(self) -> int:
         """Add the statuses that the books show by now to the outbox, and return their count."""
-        keys_by_status = await self._books.run_query(self._decide_offers)
+        outcomes = await self._books.run_query(self._decide_offers)
         reported: list[Offer] = []
 
         def record_statuses(connection: Connection) -> list[OutboxEntry]:
-            reported.clear()
-            for status, keys in keys_by_status.items():
-                ended_ms = None if status == NOT_POSTED.status else self.offers.clock_ms()
-                changed = offer_store.record_status(connection, keys, status, ended_ms)
-                reported.extend(changed if status else ())
+            changed = offer_store.apply_events(connection, outcomes, self.offers.clock_ms())
+            reported[:] = [offer for offer in changed if offer.state in _REPORTED]
             return [to_offer_entry(offer.key, offer.status) for offer in reported]
 
-        if keys_by_status:
+        if outcomes:
             await self.offers.outbox.add("offers", record_statuses)
         for offer in reported:
-            if (verdict := _describe_status(offer)) is not NOT_POSTED:  # only the hub may see that
+            if offer.state is not OfferState.WITHHELD:  # only the hub may see that
+                verdict = describe_offer(offer)
                 self.offers.metrics.count_offer(offer)
                 log_payment("offer ended", offer.key.id, status=offer.status, reason=verdict.reason)
         return len(reported)
 
-    def _decide_offers(self, snapshot: ReadSnapshot) -> dict[str | None, list[Key]]:
-        """Return the offers whose status changes. Under None are those that get no further one,
-        because their message is erased or their payment was returned.
-        """
+    def _decide_offers(self, snapshot: ReadSnapshot) -> dict[Key, OfferOutcome]:
+        """Return the outcome of each open offer that has one by now."""
         is_past_deadline = and_(
             OFFERS.c.status.is_(None),
             OFFERS.c.deadline_ms < snapshot.as_of.time_ms,
@@ -127,21 +129,17 @@ class OfferStatuses:
         paid = self._find_paid(
             snapshot, [row for row in rows.values() if row.state not in _DELIVERED]
         )
-        keys_by_status = defaultdict[str | None, list[Key]](list)
+        outcomes = {}
         for offer in offers:
-            status: str | None
             if (row := rows.get(offer.key)) is not None and row.state in _DELIVERED:
-                status = SETTLED
-            elif row is None or offer.status is not None or offer.key not in paid:
-                status = None
+                outcomes[offer.key] = OfferOutcome.DELIVERED
+            elif row is None or offer.state is OfferState.WITHHELD or offer.key not in paid:
+                outcomes[offer.key] = OfferOutcome.UNDELIVERABLE
             elif not paid[offer.key]:
-                status = REJECTED
-            elif row.state is State.WITHHELD:
-                status = NOT_POSTED.status
-            else:  # `inbound_delivery` has yet to see the payment
-                continue
-            keys_by_status[status].append(offer.key)
-        return keys_by_status
+                outcomes[offer.key] = OfferOutcome.UNPAID
+            elif row.state is State.WITHHELD:  # or else `inbound_delivery` has yet to see it
+                outcomes[offer.key] = OfferOutcome.WITHHELD
+        return outcomes
 
     def _find_paid(
         self, snapshot: ReadSnapshot, rows: Sequence[interbank_store.Row]
@@ -173,7 +171,9 @@ class OfferStatuses:
         if matches := [offer for offer in offers if offer.deadline_ms == deadline_ms]:
             if not original.ids.uetr and len({offer.uetr for offer in matches}) > 1:
                 return Verdict(PENDING, None, "Several payments have this TxId. Give the UETR.")
-            return _describe_status(min(matches, key=lambda offer: offer.status == REJECTED))
+            return describe_offer(
+                min(matches, key=lambda offer: offer.state is OfferState.REJECTED)
+            )
         # The hub of a payer asks in the same way, and its payment's id would still be unused.
         agents = original.debtor_agent, asked.creditor_agent
         is_own = [is_same_bank(agent, self._writer.agent) for agent in agents]
@@ -243,12 +243,12 @@ class OfferStatuses:
             now = datetime.fromtimestamp(entry.added_ms / 1_000, UTC)
             message_id = response_message_id(key.raw, offer.status or "offer")
             if offer.status is not None:
-                verdict, message = _describe_status(offer), replace(message, header=header)
+                verdict, message = describe_offer(offer), replace(message, header=header)
                 status = verdict.status, verdict.reason, verdict.text
                 files[entry] = status_writer.build_payment_status_report(
                     self._writer, message, None, *status, now, message_id
                 )
-            elif offer.answered_ms is None and instant_terms.can_answer(
+            elif offer.state is OfferState.OFFERED and instant_terms.can_answer(
                 offer.deadline_ms, self.offers.clock_ms()
             ):
                 files[entry] = status_writer.build_forwarded_file(
@@ -257,14 +257,15 @@ class OfferStatuses:
         return files
 
 
-def _describe_status(offer: Offer) -> Verdict:
-    if offer.status == SETTLED:
+def describe_offer(offer: Offer) -> Verdict:
+    """Return the status that the hub gets for an offer."""
+    if offer.state is OfferState.SETTLED:
         return Verdict(SETTLED)
-    if offer.status != REJECTED:
+    if offer.state is not OfferState.REJECTED:
         return NOT_POSTED if offer.status else _UNDECIDED
     if offer.refusal:
         return Verdict(REJECTED, offer.refusal, instant_terms.REFUSED_TEXT)
-    return instant_terms.NO_ANSWER if offer.answered_ms is None else instant_terms.NOT_SETTLED
+    return instant_terms.NOT_SETTLED if offer.was_accepted else instant_terms.NO_ANSWER
 
 
 def _list_unknown_periods(snapshot: ReadSnapshot) -> list[tuple[int, int]]:

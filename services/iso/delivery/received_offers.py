@@ -33,13 +33,15 @@ from tallystick.services.iso.delivery.local_identity import AcceptanceTimes
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.envelope import (
-    AWAITS_ANSWER,
     OFFER,
-    OFFER_DEFERRED,
     AnnouncedPayment,
     RejectedMessage,
 )
 from tallystick.services.iso.interbank.message_validation import build_rejection
+from tallystick.services.iso.interbank.reply_kinds import (
+    AWAITS_ANSWER,
+    OFFER_DEFERRED,
+)
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.message_ids import get_uetr, list_message_keys
 from tallystick.services.iso.messages.payment_log import log_payment
@@ -48,7 +50,12 @@ from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate, InboundMessage
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side, State
-from tallystick.services.iso.store.offer_store import Offer, to_offer_entry
+from tallystick.services.iso.store.offer_state import (
+    HubAnswer,
+    Offer,
+    rebuild_paid_offer,
+)
+from tallystick.services.iso.store.offer_store import to_offer_entry
 from tallystick.services.iso.store.outbox_store import add_entries
 from tallystick.services.iso.store.search_tokens import compute_text_tokens
 from tallystick.services.personal_data.person_keys import batched
@@ -197,7 +204,7 @@ class ReceivedOffers:
         self, connection: Connection, answers: Sequence[tuple[PaymentIds, str | None]], now_ms: int
     ) -> list[Offer]:
         offers = self._index_undecided(connection, [ids for ids, _ in answers])
-        refusals: dict[Key, str | None] = {}
+        events: dict[Key, HubAnswer] = {}
         for ids, refusal in answers:
             names = [ids.uetr] if ids.uetr else self._compute_tokens(ids.transaction)
             named = [offer for name in names for offer in offers[name]]
@@ -205,12 +212,8 @@ class ReceivedOffers:
             if not ids.uetr and (tokens := self._compute_tokens(ids.end_to_end)):
                 named = [offer for offer in named if offer.end_to_end_token in tokens]
             if len(named) == 1:
-                refusals.setdefault(named[0].key, refusal)
-        answered = []
-        for code in set(refusals.values()):
-            keys = [key for key in refusals if refusals[key] == code]
-            answered += offer_store.record_answer(connection, keys, code, now_ms)
-        return answered
+                events.setdefault(named[0].key, HubAnswer(refusal))
+        return offer_store.apply_events(connection, events, now_ms)
 
     def _select_screened(self, connection: Connection, rows: list[Row]) -> list[Row]:
         """Return the messages that no longer await a screening result, whatever it is."""
@@ -237,7 +240,7 @@ class ReceivedOffers:
 
         Waiting for its status would reveal a hit.
         """
-        if offer.answered_ms is None or offer.refusal or offer.status == REJECTED:
+        if offer.forbids_payment or not offer.was_accepted:
             return False
         has_id = snapshot.tables.payments.c.id_end == id_suffix(item.payment)
         legs = read_credit_legs(snapshot, self.bank, has_id)
@@ -262,13 +265,9 @@ class ReceivedOffers:
         positions = [leg.position for leg in legs if (leg.id, leg.payer) == (key.id, item.payer)]
         if not positions or (deadline_ms := instant_terms.read_deadline_ms(message)) is None:
             return None
-        now_ms, answered_ms = self.clock_ms(), accepted_ms.get((key.id, root))
-        offer = Offer(key, get_uetr(message) or "", deadline_ms, answered_ms or now_ms)
-        if min(offer_store.read_block_times(snapshot, positions).values()) > deadline_ms:
-            return offer._replace(status=REJECTED, ended_ms=now_ms)
-        if answered_ms is None or answered_ms > deadline_ms:
-            return offer._replace(answered_ms=None, refusal="MS03", ended_ms=now_ms)
-        return offer
+        offer = Offer(key, get_uetr(message) or "", deadline_ms)
+        paid_ms = min(offer_store.read_block_times(snapshot, positions).values())
+        return rebuild_paid_offer(offer, paid_ms, accepted_ms.get((key.id, root)), self.clock_ms())
 
     def _may_repeat_rejected_offer(
         self, connection: Connection, sender: int, message: Message

@@ -81,7 +81,10 @@ from tallystick.services.iso.screening.returned_parties import Originals, read_o
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, Side, State
-from tallystick.services.iso.store.offer_store import Offer, fetch_offers
+from tallystick.services.iso.store.offer_state import (
+    Offer,
+)
+from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.personal_data.vault import Vault
 
@@ -360,7 +363,7 @@ class EnvelopeReceiver:
             if message is None or not is_same_message(message, item.message):
                 text = describe_conflict(row, message, item.message)
                 rejections[message_id] = build_rejection(message_id, "AM05", text)
-            elif not (offer := offers.get(item.key)) or (offer.answered_ms and not offer.refusal):
+            elif not (offer := offers.get(item.key)) or offer.was_accepted:
                 accepted.append(_acknowledge(sender, own_descriptor, signing_key, row, message))
         return accepted, rejections
 

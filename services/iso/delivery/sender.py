@@ -36,7 +36,6 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.first_copy import (
-    ALREADY_PAID,
     extract_copy_fields,
     parse_copy_fields,
 )
@@ -58,6 +57,10 @@ from tallystick.services.iso.interbank.envelope import (
     is_valid_acknowledgement,
 )
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
+from tallystick.services.iso.interbank.reply_kinds import (
+    ReplyKind,
+    decode_reply_kind,
+)
 from tallystick.services.iso.interbank.trace_header import build_trace_headers
 from tallystick.services.iso.interbank.travel_rule import find_missing_fields
 from tallystick.services.iso.messages.instant_terms import is_instant
@@ -121,6 +124,7 @@ class DeliveryFailure:
     code: str
     """The ISO 20022 reason code if the failure is final, or empty if it can be retried."""
     message: str
+    kind: ReplyKind = ReplyKind.OTHER
 
     @property
     def is_final(self) -> bool:
@@ -402,9 +406,10 @@ def _rebuild_first_copy(
     payment: OutboundPayment, result: Row | DeliveryFailure
 ) -> AnnouncedPayment | None:
     """Return the copy of a message that the other bank says it has accepted (`first_copy`)."""
-    text = result.message if isinstance(result, DeliveryFailure) else ""
-    fields = parse_copy_fields(text)
-    if fields is None or (text.startswith(ALREADY_PAID) and not payment.is_on_ledger):
+    if not isinstance(result, DeliveryFailure):
+        return None
+    fields = parse_copy_fields(result.message)
+    if fields is None or (result.kind is ReplyKind.ALREADY_PAID and not payment.is_on_ledger):
         return None
     announced = _to_announced_payment(payment)
     own_date = extract_copy_fields(announced.document).date
@@ -474,7 +479,8 @@ def _verify_response(
     """
     messages = _index_messages(batch)
     results: dict[bytes, DeliveryFailure] = {
-        item.id: DeliveryFailure(item.code, item.sentence) for item in response.not_taken
+        item.id: DeliveryFailure(item.code, item.sentence, decode_reply_kind(item))
+        for item in response.not_taken
     }
     for accepted in response.taken:
         message = messages.get(accepted.id)

@@ -93,9 +93,6 @@ ACCEPTANCE: Final = "inst.002.001.01"
 """The name of a notice that accompanies the resent message of the instant payment `about`. Its id
 is the commitment, and its document the original acknowledgement. It gets no reply.
 """
-AWAITS_ANSWER: Final = "the offer is stored and awaits its answer"
-OFFER_DEFERRED: Final = "the offer is not stored; send it again"
-"""The texts of the two temporary replies to an offer. They are part of the protocol."""
 
 
 class Batch(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

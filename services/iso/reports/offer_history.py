@@ -13,14 +13,14 @@ from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.database.payment_messages import MessageEvent, MessageKey
 from tallystick.services.iso.messages import instant_terms
-from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.iso.store import interbank_store, message_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.iso.store.interbank_tables import HUB_CARDS
+from tallystick.services.iso.store.offer_state import (
+    OfferState,
+)
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
-
-REJECTED_TITLE = "Offer ended with RJCT"
 
 
 def iter_offer_events(
@@ -55,9 +55,9 @@ def iter_incoming_events(
             title = "Offer refused" if offer.refusal else "Offer accepted"
             detail = f"Reason {offer.refusal}." if offer.refusal else ""
             yield MessageEvent(offer.answered_ms, title, detail)
-        if offer.status == REJECTED and offer.ended_ms is not None:
+        if offer.state is OfferState.REJECTED and offer.ended_ms is not None:
             detail = "" if offer.answered_ms else "Your payment hub did not answer in time."
-            yield MessageEvent(offer.ended_ms, REJECTED_TITLE, detail)
+            yield MessageEvent(offer.ended_ms, "Offer ended with RJCT", detail)
 
 
 def _describe_deadline(deadline_ms: int | None) -> str:

@@ -15,12 +15,16 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffixes
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history import timeline as timelines
-from tallystick.services.books.history.timeline import Step, Timeline
+from tallystick.services.books.history.timeline import Step, StepRole, Timeline
 from tallystick.services.iso.delivery.message_proofs import find_stored_messages
 from tallystick.services.iso.reports import offer_history
 from tallystick.services.iso.reports.message_source import GatewayMessages, read_rejections
 from tallystick.services.iso.store.interbank_store import Side, State
 from tallystick.services.iso.store.message_store import find_messages
+from tallystick.services.iso.store.offer_state import (
+    OfferState,
+)
+from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.personal_data.vault import Vault
 
@@ -74,7 +78,8 @@ def load_traces(snapshot: ReadSnapshot, vault: Vault, text: str, now_ms: int) ->
         )
         events = offer_history.iter_incoming_events(connection, row)
         steps = [step, *(Step("received", *event) for event in events)]
-        subject = None if steps[-1].title == offer_history.REJECTED_TITLE else "settlement"
+        offer = fetch_offers(connection, [row.key]).get(row.key)
+        subject = None if offer and offer.state is OfferState.REJECTED else "settlement"
         traces.append(PaymentTrace(row.key.id, "incoming", steps, subject))
     return sorted(traces, key=lambda trace: (trace.steps[0].time_ms or 0, trace.id))
 
@@ -101,13 +106,13 @@ def _trace_outgoing(id_: bytes, timeline: Timeline, reason: str | None) -> Payme
     payment, steps = timeline.payment, dict[str, Step]()
     has_message = timeline.steps[0].kind == "received"
     for step in timeline.steps:
-        if step.title == timelines.EARLIER_ATTEMPT or step.path.startswith("/waiting/"):
+        if step.role is StepRole.EARLIER_ATTEMPT or step.path.startswith("/waiting/"):
             continue
-        if step.title == timelines.REPORTED_TITLE:
+        if step.role is StepRole.STATUS_REPORT:
             detail = f"Status RJCT, reason {reason}." if reason else step.detail
             steps["report"] = step._replace(detail=detail)
         elif has_message and step.kind in ("queued", "failed") and "/payments/" in step.path:
-            title = step.title if step.title == timelines.QUEUED_TITLE else "Reached the ledger"
+            title = step.title if step.role is StepRole.QUEUE_ENTRY else "Reached the ledger"
             if payment is not None and not payment.is_marker:
                 steps.setdefault("ledger", Step("queued", step.time_ms, title))
         else:

@@ -1,40 +1,27 @@
 """Stores the instant payments that other banks have offered, with the hub's answers.
 
-Each change is a compare-and-set, so the first answer and the first final status win on any
-instance. A row has no personal data and outlives its message, so that a rejection is permanent.
+Each change applies `advance_offer` under a row lock, so the first answer and the first final status
+win on any instance. A row has no personal data and outlives its message, so that a rejection is
+permanent.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from sqlalchemy import ColumnElement, Connection, insert, select, update
+from sqlalchemy import ColumnElement, Connection, bindparam, insert, select, update
 
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.iso.messages.instant_terms import ANSWER_MARGIN_MS
-from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.iso.store.interbank_store import Key, Side, State, decode_key
 from tallystick.services.iso.store.interbank_tables import IS_OPEN_OFFER, OFFERS, PASSED
+from tallystick.services.iso.store.offer_state import (
+    AcceptanceProof,
+    Offer,
+    OfferEvent,
+    advance_offer,
+)
 from tallystick.services.iso.store.outbox_store import OutboxEntry
 from tallystick.services.personal_data.person_keys import KEY_LIST, batched
-
-
-class Offer(NamedTuple):
-    """A row of `interbank_tables.OFFERS`."""
-
-    key: Key
-    uetr: str
-    deadline_ms: int
-    answered_ms: int | None = None
-    refusal: str | None = None
-    status: str | None = None
-    ended_ms: int | None = None
-    indexed_height: int = 0
-
-    @property
-    def is_unanswered(self) -> bool:
-        """Whether nothing is on record, so that a payment needs proof of its acceptance."""
-        return self.answered_ms is None and not (self.refusal or self.status)
 
 
 class OpenOffer(NamedTuple):
@@ -48,8 +35,9 @@ class OpenOffer(NamedTuple):
 
 _BY_KEYS: Final = select(OFFERS).where(OFFERS.c.key.in_(KEY_LIST))
 _WITH_MESSAGES: Final = OFFERS.outerjoin(PASSED, PASSED.c.key == OFFERS.c.key)
-_UPDATE: Final = update(OFFERS).where(OFFERS.c.key.in_(KEY_LIST), IS_OPEN_OFFER)
-_UPDATE_UNANSWERED: Final = update(OFFERS).filter_by(answered_ms=None, refusal=None, status=None)
+_LOCK: Final = _BY_KEYS.order_by(OFFERS.c.key).with_for_update()
+_UPDATE: Final = update(OFFERS).where(OFFERS.c.key == bindparam("raw_key"))
+_STATE_COLUMNS: Final = "answered_ms", "refusal", "status", "ended_ms"
 _UNDECIDED: Final = (
     select(*OFFERS.c["key", "uetr"], *PASSED.c["transaction_token", "end_to_end_token"])
     .select_from(_WITH_MESSAGES)
@@ -102,41 +90,28 @@ def find_undecided(
     return [OpenOffer(decode_key(raw), *values) for raw, *values in connection.execute(query)]
 
 
-def record_answer(
-    connection: Connection, keys: Sequence[Key], refusal: str | None, now_ms: int
+def apply_events(
+    connection: Connection, events: Mapping[Key, OfferEvent], now_ms: int
 ) -> list[Offer]:
-    """Record one answer for those of these offers that still await one, and return them."""
-    statement = _UPDATE.filter_by(answered_ms=None, status=None)
-    statement = statement.where(OFFERS.c.deadline_ms >= now_ms + ANSWER_MARGIN_MS)
-    values = {"keys": [key.raw for key in keys], "answered_ms": now_ms, "refusal": refusal}
-    rows = connection.execute(statement.returning(OFFERS), values)
-    return [Offer(decode_key(raw), *fields) for raw, *fields in rows]
-
-
-def record_status(
-    connection: Connection, keys: Sequence[Key], status: str | None, ended_ms: int | None
-) -> list[Offer]:
-    """Give a status to those of these offers that are open and lack it, and return them. Without a
-    status, only end them.
-    """
-    statement = _UPDATE.values(ended_ms=ended_ms)
-    if status is not None:
-        statement = statement.where(OFFERS.c.status.is_distinct_from(status)).values(status=status)
-    rows = connection.execute(statement.returning(OFFERS), {"keys": [key.raw for key in keys]})
-    return [Offer(decode_key(raw), *values) for raw, *values in rows]
-
-
-def end_unanswered_offers(connection: Connection, keys: Iterable[Key], now_ms: int) -> list[Key]:
-    """End those of these offers that are still unanswered, without a status, and return them."""
-    statement = _UPDATE_UNANSWERED.where(OFFERS.c.key.in_([key.raw for key in keys]))
-    statement = statement.values(ended_ms=now_ms).returning(OFFERS.c.key)
-    return list(map(decode_key, connection.scalars(statement)))
+    """Advance each offer by its event, and return those to which the event applied."""
+    offers = []
+    for batch in batched(sorted(key.raw for key in events)):
+        for raw, *values in connection.execute(_LOCK, {"keys": batch}).all():
+            key = decode_key(raw)
+            if offer := advance_offer(Offer(key, *values), events[key], now_ms):
+                offers.append(offer)
+    rows = [
+        {"raw_key": offer.key.raw} | {name: getattr(offer, name) for name in _STATE_COLUMNS}
+        for offer in offers
+    ]
+    if rows:
+        connection.execute(_UPDATE, rows)
+    return offers
 
 
 def restore_acceptance(connection: Connection, key: Key, accepted_ms: int, until_ms: int) -> bool:
     """Accept an unanswered offer, and return whether its message now awaits delivery."""
-    offer = _UPDATE_UNANSWERED.where(OFFERS.c.key == key.raw, OFFERS.c.deadline_ms >= accepted_ms)
-    if not connection.execute(offer.values(answered_ms=accepted_ms, ended_ms=None)).rowcount:
+    if not apply_events(connection, {key: AcceptanceProof(accepted_ms)}, accepted_ms):
         return False
     message = update(PASSED).filter_by(key=key.raw).values(state=State.PENDING, until_ms=until_ms)
     is_undelivered = PASSED.c.state.in_([State.PENDING, State.DISPUTED])
@@ -151,7 +126,7 @@ def find_breaches(snapshot: ReadSnapshot, offered: Mapping[int, Offer]) -> set[i
     return {
         position
         for position, offer in offered.items()
-        if offer.refusal or offer.status == REJECTED or times_ms[position] > offer.deadline_ms
+        if offer.forbids_payment or times_ms[position] > offer.deadline_ms
     }
 
 

@@ -5,7 +5,7 @@ import uuid
 import pytest
 
 from tallystick.services.iso.delivery.offer_sender import OfferSender
-from tallystick.services.iso.interbank.envelope import (
+from tallystick.services.iso.interbank.reply_kinds import (
     AWAITS_ANSWER,
 )
 from tallystick.services.iso.messages.message_ids import derive_message_key

@@ -28,10 +28,12 @@ from tallystick.services.iso.inquiries.responder import InquiryHandler
 from tallystick.services.iso.interbank.envelope import (
     ACCEPTANCE,
     ACKNOWLEDGEMENT,
-    AWAITS_ANSWER,
-    OFFER_DEFERRED,
     Notice,
     sign_acknowledgement,
+)
+from tallystick.services.iso.interbank.reply_kinds import (
+    AWAITS_ANSWER,
+    OFFER_DEFERRED,
 )
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.routing import DirectoryRouter

@@ -7,7 +7,7 @@ import pytest
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.services.books.database.store import payment_traces
-from tallystick.services.books.history.timeline import REPORTED_TITLE, Step, Timeline
+from tallystick.services.books.history.timeline import Step, StepRole, Timeline
 from tallystick.services.db.connections import open_database
 from tallystick.services.iso.reports import payment_trace
 from tallystick.services.iso.store.interbank_store import Side, State
@@ -67,7 +67,7 @@ def test_trace_covers_two_instances_on_postgresql(tmp_path, server):
     with open_gateway_bank(tmp_path, url) as bank:
         run = bank.harness.run
         run(receive_at_one_instance_and_answer_at_another())
-        assert trace(bank, uetr) == [[SENT[0], REPORTED_TITLE, None]]
+        assert trace(bank, uetr) == [[SENT[0], "Reported to your payment hub", None]]
         bank.fund(bank.settlement, 900_00)
         order = bank.send("Jonas Achterberg", "Nordlicht Reederei", 11_11)
         assert trace(bank, order.reference) == [[*SENT, "Settled", "a final status"]]
@@ -134,7 +134,7 @@ def test_cleared_hit_looks_like_a_reviewers_release():
     held = Step("queued", 3, "Held for review", path="/payments/3-0")
     ending = (
         Step("settled", 5, "Settled", path="/payments/5-0"),
-        Step("delivered", 6, REPORTED_TITLE),
+        Step("delivered", 6, "Reported", role=StepRole.STATUS_REPORT),
     )
     releases = Step("screened", 4, "Screened"), Step("approved", 4, "Reviewed", path="/waiting/1")
     payment = SimpleNamespace(is_marker=False)

@@ -1,0 +1,40 @@
+"""Decodes the replies on which a sending gateway acts, beyond their reason codes.
+
+Released gateways refuse new fields and take every code as final, so these replies are encoded in
+the text field. The constants here are a wire format: they never change, and only this module
+compares them.
+"""
+
+from enum import Enum, auto
+from typing import Final
+
+from tallystick.services.iso.interbank.envelope import OFFER, RejectedMessage
+
+AWAITS_ANSWER: Final = "the offer is stored and awaits its answer"
+OFFER_DEFERRED: Final = "the offer is not stored; send it again"
+ALREADY_PAID: Final = "this payment has already been made"
+
+
+class ReplyKind(Enum):
+    """What a gateway means by not acknowledging a message."""
+
+    OFFER_STORED = auto()
+    OFFER_DEFERRED = auto()
+    OFFERS_UNSUPPORTED = auto()
+    """The gateway's release does not know offers."""
+    ALREADY_PAID = auto()
+    """The copy that the reply describes may only confirm the message of an existing payment."""
+    OTHER = auto()
+
+
+def decode_reply_kind(reply: RejectedMessage) -> ReplyKind:
+    """Return the kind of another gateway's reply."""
+    if reply.sentence == AWAITS_ANSWER:
+        return ReplyKind.OFFER_STORED
+    if reply.sentence == OFFER_DEFERRED:
+        return ReplyKind.OFFER_DEFERRED
+    if reply.sentence.startswith(ALREADY_PAID):
+        return ReplyKind.ALREADY_PAID
+    if reply.code == "FF01" and OFFER in reply.sentence:
+        return ReplyKind.OFFERS_UNSUPPORTED
+    return ReplyKind.OTHER
