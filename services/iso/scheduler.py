@@ -19,7 +19,7 @@ those in both banks' databases and fraud services.
 """
 YIELDING_BATCH_SIZE: Final = 40
 YIELD_S: Final = 10.0
-"""How long after an urgent batch the other lane runs one full batch of that size at a time."""
+"""How long after a more urgent batch a lane runs one full batch of that size at a time."""
 OVERLAP_SIZES: Final = (1, 50, 250)
 """Messages needed to start a batch while none, one or two await their outcomes. After that, only
 full batches start.
@@ -61,6 +61,8 @@ class Lane(Generic[T]):
         """The messages that this instance has just stored, oldest first."""
         self.admitted: set[int] = set()
         """The messages of small requests whose first pass has not ended."""
+        self.reserved: list[int] = []
+        """Stored messages that other instances do not see yet, and that may be for this lane."""
         self.poll_s = poll_s
         """When the store is next read for due messages."""
         self.has_backlog = False

@@ -30,6 +30,7 @@ from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.message_ids import is_payment_message, list_message_keys
 from tallystick.services.iso.messages.payment_log import log_retry
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
+from tallystick.services.iso.messages.status_requests import STATUS_REQUEST
 from tallystick.services.iso.payment.payment_attempts import (
     PaymentAttempts,
     needs_attempt_assignment,
@@ -39,6 +40,7 @@ from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Statu
 from tallystick.services.iso.scheduler import BATCH_SIZE, SLOW_BATCH_S, YIELD_S, Lane
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
+from tallystick.services.iso.store.message_store import Traffic
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
 
 CLAIM_MS: Final = 2_500
@@ -108,9 +110,10 @@ class GatewayWorker:
         wait_s_max = 0.8 * CLAIM_MS / 1_000 if parts.shared_account else SLOW_BATCH_S
         self._ordinary = Lane[PaymentWithRow](wait_s_max, 0.0, is_shared=parts.has_urgent_lane)
         self._urgent = Lane[PaymentWithRow](wait_s_max=0.2, poll_s=0.0)
-        self._wakeups = {self._ordinary: asyncio.Event(), self._urgent: asyncio.Event()}
-        self._reserved: list[int] = []
-        """The messages of this instance's requests, which other instances do not see yet."""
+        self._status_requests = Lane[PaymentWithRow](wait_s_max, 0.0, is_shared=True)
+        self._lanes = self._urgent, self._ordinary, self._status_requests
+        """Each lane yields to those before it."""
+        self._wakeups = {lane: asyncio.Event() for lane in self._lanes}
         self._pending_reports = CallBatcher(self._report_pending_groups, BATCH_SIZE)
         self._error = ""
         self._error_s = 0.0
@@ -141,7 +144,8 @@ class GatewayWorker:
     def wake(self, reserved: Sequence[int] = ()) -> None:
         """Wake the worker because messages in the store are due."""
         if self._parts.shared_account is not None:
-            self._reserved += reserved
+            self._ordinary.reserved += reserved
+            self._status_requests.reserved += reserved
         self._poll_after(0.0)
 
     def _poll_after(self, delay_s: float) -> None:
@@ -153,8 +157,7 @@ class GatewayWorker:
         """Take the messages that this instance's intake has just stored."""
         by_lane = defaultdict[Lane[PaymentWithRow], dict[int, PaymentWithRow]](dict)
         for row, message in result.messages:
-            is_urgent = self._parts.has_urgent_lane and instant_terms.is_urgent(message)
-            lane = self._urgent if is_urgent else self._ordinary
+            lane = self._choose_lane(message)
             if not lane.is_running(row.number):  # a poll may have found it first
                 by_lane[lane][row.number] = row, message
         for lane, messages in by_lane.items():
@@ -164,6 +167,20 @@ class GatewayWorker:
         if result.new and not result.messages:
             self.wake(result.numbers)
 
+    def _choose_lane(self, message: Message) -> Lane[PaymentWithRow]:
+        if message.name.startswith(STATUS_REQUEST):
+            return self._status_requests
+        is_urgent = self._parts.has_urgent_lane and instant_terms.is_urgent(message)
+        return self._urgent if is_urgent else self._ordinary
+
+    def _get_traffic(self, lane: Lane[PaymentWithRow]) -> Traffic:
+        """Return the stored messages that belong to a lane, like `_choose_lane`."""
+        if lane is self._status_requests:
+            return Traffic.STATUS_REQUESTS
+        if not self._parts.has_urgent_lane:
+            return Traffic.ORDINARY | Traffic.URGENT
+        return Traffic.URGENT if lane is self._urgent else Traffic.ORDINARY
+
     async def run(self) -> None:
         """Process due messages until cancelled."""
         async with asyncio.TaskGroup() as group:
@@ -172,6 +189,7 @@ class GatewayWorker:
                 group.create_task(self._renew_claims_periodically())
             if self._parts.has_urgent_lane:
                 group.create_task(self._run_lane(self._urgent, group))
+            group.create_task(self._run_lane(self._status_requests, group))
             await self._run_lane(self._ordinary, group)
 
     async def _run_lane(self, lane: Lane[PaymentWithRow], group: asyncio.TaskGroup) -> None:
@@ -180,9 +198,9 @@ class GatewayWorker:
             now_s = time.monotonic()
             if (delay_s := lane.compute_start_s(now_s) - now_s) > 0:
                 await sleep_unless_stopped(min(delay_s, POLL_INTERVAL_S), self._wakeups[lane])
-            elif rows := await self._select_batch(is_urgent=lane is self._urgent):
-                if lane is self._urgent:
-                    self._ordinary.yield_until_s = now_s + YIELD_S
+            elif rows := await self._select_batch(lane):
+                for later_lane in self._lanes[self._lanes.index(lane) + 1 :]:
+                    later_lane.yield_until_s = now_s + YIELD_S
                 parsed = lane.start((row.number for row in rows), time.monotonic())
                 group.create_task(self._run_batch(lane, rows, parsed))
 
@@ -202,9 +220,9 @@ class GatewayWorker:
         lane.remove(set(numbers))
         self._wakeups[lane].set()
 
-    async def _select_batch(self, is_urgent: bool = False) -> list[message_store.MessageRow]:
+    async def _select_batch(self, lane: Lane[PaymentWithRow]) -> list[message_store.MessageRow]:
         """Return the next messages. New ones skip the store unless older ones may be due there."""
-        fresh = _list_queued(lane := self._urgent if is_urgent else self._ordinary)
+        fresh = _list_queued(lane)
         is_recent = fresh and self._parts.now_ms() - fresh[0].came_ms < UNREAD_MS_MAX
         is_poll_due = lane.has_backlog or time.monotonic() >= lane.poll_s
         if is_recent and not (is_poll_due or self._is_impaired):
@@ -212,8 +230,8 @@ class GatewayWorker:
         lane.poll_s = time.monotonic() + POLL_INTERVAL_S
         waiting = lane.admitted | lane.queue.keys()
         count = _get_batch_size(lane)
-        rows = await self._read_due_messages(is_urgent)
-        lane.has_backlog = len(rows) >= count or bool(self._reserved and not is_urgent)
+        rows = await self._read_due_messages(lane)
+        lane.has_backlog = len(rows) >= count or bool(lane.reserved)
         if not lane.has_backlog:  # another instance took the others, or a later poll finds them
             lane.remove(waiting.difference(lane.list_running(), (row.number for row in rows)))
         return rows
@@ -226,13 +244,13 @@ class GatewayWorker:
         """Give the running batches time to end, so that no message waits for a claim."""
         deadline_s = time.monotonic() + CLAIM_MS / 1_000
         while self._parts.shared_account and time.monotonic() < deadline_s:
-            if not (self._list_running() or self._ordinary.queue or self._urgent.queue):
+            if not (self._list_running() or any(lane.queue for lane in self._lanes)):
                 return
             await asyncio.sleep(0.05)
 
     def _list_running(self, age_s_min: float = -math.inf) -> list[int]:
         before_s = time.monotonic() - age_s_min
-        return self._ordinary.list_running(before_s) + self._urgent.list_running(before_s)
+        return [number for lane in self._lanes for number in lane.list_running(before_s)]
 
     @property
     def _is_impaired(self) -> bool:
@@ -270,20 +288,20 @@ class GatewayWorker:
             if started_s < lane.yield_until_s:
                 await asyncio.sleep(2 * (time.monotonic() - started_s))
 
-    async def _read_due_messages(self, is_urgent: bool = False) -> list[message_store.MessageRow]:
+    async def _read_due_messages(
+        self, lane: Lane[PaymentWithRow]
+    ) -> list[message_store.MessageRow]:
         parts, now_ms = self._parts, self._parts.now_ms()
-        lane = self._urgent if is_urgent else self._ordinary
         count = _get_batch_size(lane)
-        busy, urgency = lane.list_running(), is_urgent if parts.has_urgent_lane else None
+        busy, traffic = lane.list_running(), self._get_traffic(lane)
         try:
             if parts.shared_account is None:
                 return await parts.database.read(
-                    message_store.read_due_messages, now_ms, count, busy, urgency
+                    message_store.read_due_messages, now_ms, count, busy, traffic
                 )
             reserved = [row.number for row in _list_queued(lane) if now_ms - row.came_ms < CLAIM_MS]
-            if not is_urgent:
-                reserved += self._reserved[:count]
-                del self._reserved[:count]
+            reserved += lane.reserved[:count]
+            del lane.reserved[:count]
             # An instance that cannot pay takes only what the others have left for a while.
             due_ms, reserved = (now_ms - CLAIM_MS, []) if self._is_impaired else (now_ms, reserved)
             claim = (
@@ -294,7 +312,7 @@ class GatewayWorker:
                 busy,
                 reserved,
             )
-            return await parts.database.write(message_store.claim_due_messages, *claim, urgency)
+            return await parts.database.write(message_store.claim_due_messages, *claim, traffic)
         except OperationalError as error:
             self._record_error(error)
             return []

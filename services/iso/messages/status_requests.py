@@ -5,6 +5,7 @@ from typing import Final
 
 from tallystick.network.iso20022.messages import Message, read
 
+STATUS_REQUEST: Final = "pacs.028"
 _TEMPLATE: Final = (
     '<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.028.001.03"><FIToFIPmtStsReq><GrpHdr>'
     "<MsgId>NOTPROVIDED</MsgId><CreDtTm>{now:%Y-%m-%dT%H:%M:%S}Z</CreDtTm></GrpHdr>"

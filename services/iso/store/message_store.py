@@ -8,18 +8,22 @@ win. Numbers are those of `message_numbers`.
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from enum import Flag, auto
+from functools import cache
 from itertools import islice
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import (
     ColumnElement,
     Connection,
+    Select,
     bindparam,
     case,
     delete,
     exists,
     func,
     insert,
+    or_,
     select,
     update,
 )
@@ -28,6 +32,7 @@ from sqlalchemy.exc import IntegrityError
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENTS
+from tallystick.services.iso.messages.status_requests import STATUS_REQUEST
 from tallystick.services.iso.store.message_numbers import (
     build_number,
     get_row_number,
@@ -53,6 +58,15 @@ INTERIM_STATUSES: Final = ("PDNG", "PDCR")
 """The statuses of interim responses, which are followed by a final one."""
 KEYS_PER_QUERY_MAX: Final = 500
 """Maximum number of keys in one SQL condition."""
+
+
+class Traffic(Flag):
+    """The classes of messages that the worker's lanes read separately."""
+
+    URGENT = auto()
+    STATUS_REQUESTS = auto()
+    ORDINARY = auto()
+    ALL = URGENT | STATUS_REQUESTS | ORDINARY
 
 
 class KeyTaken(OperationalError):
@@ -226,15 +240,14 @@ def read_due_messages(
     now_ms: int,
     count: int,
     busy: Iterable[int] = (),
-    is_urgent: bool | None = None,
+    traffic: Traffic = Traffic.ALL,
 ) -> list[MessageRow]:
     """Return the oldest messages that are due for processing, skipping those already in progress.
 
-    `count` limits the result, and `busy` lists the numbers of the messages to skip. `is_urgent`
-    selects one of the worker's lanes.
+    `count` limits the result, and `busy` lists the numbers of the messages to skip.
     """
     values = {"due_ms": now_ms, "count": count, "busy": list_row_numbers(busy)}
-    return list(map(_to_message_row, connection.execute(_DUE[is_urgent], values)))
+    return list(map(_to_message_row, connection.execute(_select_due(traffic), values)))
 
 
 def claim_due_messages(
@@ -245,7 +258,7 @@ def claim_due_messages(
     count: int,
     busy: Sequence[int],
     reserved: Sequence[int],
-    is_urgent: bool | None = None,
+    traffic: Traffic = Traffic.ALL,
 ) -> list[MessageRow]:
     """Return the oldest messages that are due at `due_ms` or `reserved` for this instance, and
     hide them from other instances until `until_ms`.
@@ -255,7 +268,7 @@ def claim_due_messages(
     """
     values = {"due_ms": due_ms, "count": count, "busy": list_row_numbers(busy), "account": account}
     values["numbers"] = list_row_numbers(reserved)
-    locked = connection.execute(_CLAIMABLE[is_urgent], values)
+    locked = connection.execute(_select_claimable(traffic), values)
     rows = sorted(map(_to_message_row, locked), key=lambda row: row.number)
     _schedule_locked(connection, [row.number for row in rows], until_ms)
     return rows
@@ -479,13 +492,11 @@ _OLDEST: Final = (
     .order_by(MESSAGES.c.due_ms, MESSAGES.c.number)
     .limit(bindparam("count"))
 )
-_LANES: Final = {None: _OLDEST, True: _OLDEST.where(IS_URGENT), False: _OLDEST.where(~IS_URGENT)}
-_DUE: Final = {lane: query.where(_IS_DUE) for lane, query in _LANES.items()}
-_CLAIMABLE: Final = {
-    lane: query.where(_IS_DUE | _HAS_NUMBER, MESSAGES.c.due_ms.is_not(None))
-    .where(exists().where(GATEWAY.c.account == bindparam("account")))
-    .with_for_update(skip_locked=True, of=MESSAGES)
-    for lane, query in _LANES.items()
+_IS_STATUS_REQUEST: Final = MESSAGES.c.name.startswith(STATUS_REQUEST)
+_TRAFFIC_CONDITIONS: Final = {
+    Traffic.URGENT: IS_URGENT,
+    Traffic.STATUS_REQUESTS: _IS_STATUS_REQUEST,
+    Traffic.ORDINARY: ~IS_URGENT & ~_IS_STATUS_REQUEST,
 }
 _IDENTITIES: Final = select(MESSAGES.c.number, MESSAGES.c.file)
 _NUMBERS: Final = _IDENTITIES.add_columns(MESSAGES.c.key).where(_HAS_KEY)
@@ -504,6 +515,25 @@ _SIGN: Final = (
 _COMPLETE: Final = update(MESSAGES).where(_HAS_NUMBER).values(state=State.ENDED, due_ms=None)
 _INSERT_MESSAGE: Final = insert(MESSAGES)
 _INSERT_RESPONSE: Final = insert(ANSWERS)
+
+
+def _select_oldest(traffic: Traffic) -> Select[Any]:
+    return _OLDEST.where(or_(*(_TRAFFIC_CONDITIONS[member] for member in traffic)))
+
+
+@cache
+def _select_due(traffic: Traffic) -> Select[Any]:
+    return _select_oldest(traffic).where(_IS_DUE)
+
+
+@cache
+def _select_claimable(traffic: Traffic) -> Select[Any]:
+    return (
+        _select_oldest(traffic)
+        .where(_IS_DUE | _HAS_NUMBER, MESSAGES.c.due_ms.is_not(None))
+        .where(exists().where(GATEWAY.c.account == bindparam("account")))
+        .with_for_update(skip_locked=True, of=MESSAGES)
+    )
 
 
 def _lock_rows_in_state(connection: Connection, numbers: Sequence[int], *states: State) -> set[int]:

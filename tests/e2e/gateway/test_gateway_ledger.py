@@ -597,7 +597,7 @@ async def test_unresponsive_bank_does_not_delay_other_payments(gateway_dir, uetr
         await gateway.take(
             build_message(uetr), build_message(str(uuid.uuid4())).replace("BANKFRPP", "BANKITMM")
         )
-        _, other = await gateway.gateway.worker._read_due_messages()
+        _, other = await gateway.gateway.worker._read_due_messages(gateway.gateway.worker._ordinary)
         work_task = asyncio.create_task(gateway.process_messages())
         assert await parts.answers.wait_for_final_responses([other.number], 120)
         answered.set()

@@ -50,7 +50,9 @@ async def test_payment_waits_for_removed_hardware_token_and_settles_once(
         await monitor.check_signer()
         assert "the token is not present" in gateway_worker.blocking_error
         await gateway.take(build_message(str(uuid.uuid4()), amount="2.00"))
-        await gateway_worker._process_batch(await gateway_worker._read_due_messages())
+        await gateway_worker._process_batch(
+            await gateway_worker._read_due_messages(gateway_worker._ordinary)
+        )
         assert "the token is not present" in gateway_worker._error  # and the message stays due
         hsm.insert_token("bank")
         await monitor.check_signer()

@@ -54,7 +54,7 @@ async def instances(tmp_path, server, monkeypatch):
 
 async def work(instance, after_ms=0):
     instance.now_ms += after_ms
-    while rows := await instance.worker._read_due_messages():
+    while rows := await instance.worker._read_due_messages(instance.worker._ordinary):
         await instance.worker._process_batch(rows)
     await instance.outbox.flush()
 
@@ -78,7 +78,8 @@ async def start_stalled_upload(instance, texts):
 
 async def test_urgent_messages_are_claimed_and_taken_over_in_their_own_lane(instances):
     async def claim(instance, is_urgent):
-        return [row.name[:8] for row in await instance.worker._select_batch(is_urgent)]
+        lane = instance.worker._urgent if is_urgent else instance.worker._ordinary
+        return [row.name[:8] for row in await instance.worker._select_batch(lane)]
 
     first, second = instances
     for instance in instances:
@@ -108,9 +109,11 @@ async def test_racing_instances_store_pay_and_answer_each_message_once(instances
 async def test_frozen_instance_loses_its_claim_and_changes_nothing_when_it_resumes(instances):
     frozen, second = instances
     result = await frozen.intake.ingest_request(PAYMENTS[0].encode())
-    assert await second.worker._read_due_messages() == [], "reserved for the waiting request"
+    assert await second.worker._read_due_messages(second.worker._ordinary) == [], (
+        "reserved for the waiting request"
+    )
     frozen.worker.wake(result.numbers)
-    (row,) = await frozen.worker._read_due_messages()
+    (row,) = await frozen.worker._read_due_messages(frozen.worker._ordinary)
     await frozen.database.write(
         message_store.renew_claims, [row.number], frozen.now_ms + 2 * worker.CLAIM_MS
     )
@@ -133,7 +136,7 @@ async def test_frozen_instance_loses_its_claim_and_changes_nothing_when_it_resum
 async def test_payment_whose_customer_check_was_lost_is_not_signed(instances):
     first, _ = instances
     await first.take(PAYMENTS[0])
-    (row,) = await first.worker._read_due_messages()
+    (row,) = await first.worker._read_due_messages(first.worker._ordinary)
     refused = await first.database.write(message_store.store_signed, {row.number: b"x"}, [row.key])
     assert refused == {row.number}
 
@@ -223,20 +226,20 @@ async def test_instance_of_a_former_account_claims_nothing(instances):
     await first.take(PAYMENTS[0])
     first.worker.accept(await first.intake.ingest_request(PAYMENTS[1].encode()))
     assert first.worker._ordinary.queue == {}
-    assert await first.worker._select_batch() == []
+    assert await first.worker._select_batch(first.worker._ordinary) == []
 
 
 async def test_new_request_needs_no_claim_until_its_reservation_is_about_to_end(instances):
     first, second = instances
-    assert await first.worker._select_batch() == []
+    assert await first.worker._select_batch(first.worker._ordinary) == []
     first.worker._ordinary.poll_s = math.inf
     first.worker.accept(await first.intake.ingest_request(PAYMENTS[0].encode()), is_request=True)
     with count_work(first.database) as transactions:
-        assert len(await first.worker._select_batch()) == 1
+        assert len(await first.worker._select_batch(first.worker._ordinary)) == 1
     assert not transactions.counts
     second.now_ms = first.now_ms = first.now_ms + worker.CLAIM_MS
-    assert len(await second.worker._select_batch()) == 1
-    assert await first.worker._select_batch() == []
+    assert len(await second.worker._select_batch(second.worker._ordinary)) == 1
+    assert await first.worker._select_batch(first.worker._ordinary) == []
     assert (first.worker._ordinary.queue, first.worker._ordinary.admitted) == ({}, set())
 
 
@@ -245,7 +248,11 @@ async def test_impaired_or_draining_instance_leaves_messages_to_the_other(instan
     await first.take(PAYMENTS[0])
     first.worker.is_cut_off = True
     second.worker.begin_draining()
-    assert await first.worker._read_due_messages() == await second.worker._read_due_messages() == []
+    assert (
+        await first.worker._read_due_messages(first.worker._ordinary)
+        == await second.worker._read_due_messages(second.worker._ordinary)
+        == []
+    )
     await work(first, worker.CLAIM_MS)
     assert first.read_statuses() == {UETRS[0]: "ACSC"}
 

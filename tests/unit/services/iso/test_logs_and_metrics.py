@@ -65,7 +65,9 @@ async def test_failed_batch_is_logged_for_each_payment(gateway, log_output, erro
 
     gateway.payments.verdict = fail
     await gateway.take(*map(payment_xml, UETRS[:2]))
-    await gateway.worker._process_batch(await gateway.worker._read_due_messages())
+    await gateway.worker._process_batch(
+        await gateway.worker._read_due_messages(gateway.worker._ordinary)
+    )
     for uetr in UETRS[:2]:
         assert [event for event, _ in read_events(log_output, uetr)] == ["payment will be retried"]
 

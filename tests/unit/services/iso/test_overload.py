@@ -55,7 +55,7 @@ async def test_five_times_the_capacity_keeps_the_rate_and_costs_one_read(gateway
         assert {error.reason for error in errors} == {RejectReason.OVERLOADED}
         assert work.counts == {"thread jobs": 2, "reads": 1, "statements": 1}, work.describe()
         assert (await gateway.database.read(message_store.read_backlog))[0] == CAPACITY
-        rows = await gateway.worker._select_batch()
+        rows = await gateway.worker._select_batch(gateway.worker._ordinary)
         await gateway.worker._run_batch(gateway.worker._ordinary, rows, {})
         assert len(gateway.read_statuses()) == round_ * CAPACITY
 
@@ -78,7 +78,7 @@ async def test_overload_refuses_no_resend_recall_or_invalid_request(gateway):
 async def test_pending_status_is_built_once(gateway):
     gateway.payments.verdict = lambda *_: Verdict(PENDING)
     await gateway.take(*map(payment_xml, make_uetrs(3)))
-    rows = await gateway.worker._read_due_messages()
+    rows = await gateway.worker._read_due_messages(gateway.worker._ordinary)
     with count_work(gateway.database, gateway.vault) as work:
         for _ in range(3):
             gateway.now_ms += 60_000

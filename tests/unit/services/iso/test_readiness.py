@@ -53,7 +53,7 @@ async def test_readyz_recovers_after_database_outage(gateway, monkeypatch):
     assert await read_causes(gateway) == []
     with monkeypatch.context() as outage:
         outage.setattr(gateway.database, "_borrow_connection", refuse_connection)
-        await gateway.worker._read_due_messages()
+        await gateway.worker._read_due_messages(gateway.worker._ordinary)
         assert await read_causes(gateway) == ["the database is unavailable"]
         assert await read_instance_causes(gateway) == ["the database is unavailable"]
     assert await read_instance_causes(gateway) == []

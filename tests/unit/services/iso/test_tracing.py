@@ -51,7 +51,7 @@ async def test_next_attempt_continues_the_trace(tmp_path, database):
     async with running_gateway(tmp_path, database) as gateway:
         with trace_this_process():
             await gateway.intake.ingest_request(payment_xml(*make_uetrs(1)).encode(), TRACEPARENT)
-            (row,) = await gateway.worker._read_due_messages()
+            (row,) = await gateway.worker._read_due_messages(gateway.worker._ordinary)
             assert await gateway.worker._parts.attempts._change_message_key(row, None, b"k" * 32)
             traces = await payment_traces.load_traces(database, [row.key, b"k" * 32])
     assert traces[row.key] == traces[b"k" * 32]
