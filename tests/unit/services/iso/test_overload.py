@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+from dataclasses import replace
 
 import pytest
 
@@ -141,6 +142,23 @@ async def test_urgent_payment_and_its_retry_pass_a_full_worker(
             status.set_result(verdict)
         (response,) = await gateway.answers.wait_for_final_responses(result.numbers[:1], 120)
     assert b"ACSC" in response
+
+
+@pytest.mark.parametrize("is_queued", [True, False])
+async def test_payment_passes_unanswered_status_requests(gateway, batches, monkeypatch, is_queued):
+    async def never_answer(_):
+        is_answering.set()
+        await asyncio.Future()
+
+    monkeypatch.setattr(scheduler, "IN_PROGRESS_MAX", 2)
+    is_answering, gateway.answer = asyncio.Event(), never_answer
+    requests = [sample_document("pacs.028.001.03").replace("M-1", id_) for id_ in "ABC"]
+    result = await gateway.intake.ingest_request(f"<All>{''.join(requests)}</All>".encode())
+    gateway.worker.accept(result if is_queued else replace(result, messages=[]))
+    async with asyncio.timeout(TIMEOUT_S):
+        await is_answering.wait()
+        await post(gateway, payment_xml(*make_uetrs(1)))
+        assert (await batches.get())[0] == 1
 
 
 async def test_backlog_runs_in_fewer_and_smaller_batches_after_an_urgent_payment(

@@ -40,6 +40,7 @@ from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_tables import OFFERS
+from tallystick.services.iso.store.offer_state import OfferOutcome
 from tests.books.ledgers import BIRCH
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document
 from tests.unit.services.iso.delivery import offered_payments
@@ -83,11 +84,12 @@ async def test_gap_justifies_no_rejection_even_if_accepted(banks):
 
     def decide(snapshot, begin_ms, last=height + 1):
         gap = Gap(2, last, payment.deadline_ms + begin_ms, payment.deadline_ms + 4_000, 0, True)
-        return list(payment.birch.statuses._decide_offers(replace(snapshot, gaps=(gap,))))
+        return list(payment.birch.statuses._decide_offers(replace(snapshot, gaps=(gap,))).values())
 
     assert await payment.birch.books.run_query(decide, -1) == []
-    assert await payment.birch.books.run_query(decide, 1) == ["RJCT"]
-    assert await payment.birch.books.run_query(decide, -9_000, height) == ["RJCT"]  # offered later
+    assert await payment.birch.books.run_query(decide, 1) == [OfferOutcome.UNPAID]
+    offered_later = await payment.birch.books.run_query(decide, -9_000, height)
+    assert offered_later == [OfferOutcome.UNPAID]
     payment.seal(7_200_000)
     assert await payment.fetch() == ["RJCT AB03"]  # the gap is filled
 
