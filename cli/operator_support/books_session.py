@@ -26,9 +26,9 @@ def run_with_books(config: Path, operation: "Callable[[Books, BooksConfig], Awai
 
     from tallystick.services.books.backup.key_reconciliation import prepare_databases
     from tallystick.services.books.config import database_url, load_config
+    from tallystick.services.books.database.permanent_tables import GENERATIONS
     from tallystick.services.books.database.read_snapshot import Books
     from tallystick.services.books.database.store.migration_runner import check_migration_allowed
-    from tallystick.services.books.database.tables import GENERATIONS
     from tallystick.services.db.connections import NOT_INITIALIZED, open_database
     from tallystick.services.personal_data.vault import open_vault
 

@@ -163,7 +163,7 @@ def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format
     if not BOOKS.is_installed():
         raise OperationalError(BOOKS.install_hint())
     from tallystick.cli.rules.books_history import BooksHistory
-    from tallystick.services.books.app.processes import open_books
+    from tallystick.services.books.app.reader import open_books
     from tallystick.services.books.database.read_snapshot import Books
     from tallystick.services.personal_data.vault import open_vault
 

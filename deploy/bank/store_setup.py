@@ -18,7 +18,7 @@ from tallystick.deploy.bank.ledger_plan import Account, reviewer_purpose
 from tallystick.deploy.bank.service_settings import SQLITE
 from tallystick.deploy.bank.setup_context import Change, SetupContext
 from tallystick.deploy.compliance.bank_setup import read_sanctions_list
-from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.compliance.screening import hits
 from tallystick.services.books.compliance.screening.lists import (
     EMBARGO_LIST,

@@ -19,7 +19,7 @@ from localnet.network import (
 from tallystick.deploy.sandbox.founding import format_toml
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId, ParticipantId
-from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database.store.migration_runner import migrate
 from tallystick.services.books.index.projection.table_generations import initialize_books

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Final, TypeAlias
 
-from tallystick.services.books.app.reader import retry_until_success
+from tallystick.services.books.app.retries import retry_until_success
 from tallystick.services.db.connections import Database
 from tallystick.services.db.leases import Lease, read_clock_ms
 from tallystick.services.fraud.stream_scorer import ScoringStream

@@ -27,12 +27,13 @@ from tallystick.services.books.queries.customers import (
     BankCustomer,
     iter_customer_entries,
 )
+from tallystick.services.db.batches import batched
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.payment_record import UNSPECIFIED, ObservedPayment, Party
 from tallystick.services.fraud.payment_source import fetch_payments_by_id
 from tallystick.services.fraud.scorer import PaymentScorer
-from tallystick.services.personal_data.person_keys import ID_BYTES, batched
+from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.vault import Vault
 
 POLL_INTERVAL_S: Final = 5.0

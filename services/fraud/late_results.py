@@ -34,8 +34,8 @@ from tallystick.services.books.database.cursor import decode_position, first_blo
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.fraud_tables import NOTICES
 from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.index.projection.controls import find_upgrade_position
 from tallystick.services.books.queries.name_lookup import lookup_account_bank
+from tallystick.services.books.queries.protocol_upgrades import find_upgrade_position
 from tallystick.services.db.changes import Topic
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.score_recorder import read_recorded_position

@@ -23,8 +23,8 @@ from tallystick.services.books.database.store.customer_payments import (
     CustomerPayment,
     load_customer_payments,
 )
+from tallystick.services.db.batches import batched
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, Party
-from tallystick.services.personal_data.person_keys import batched
 
 LATEST: Final = 2**63
 """A position after every ordered payment."""

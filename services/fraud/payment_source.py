@@ -26,6 +26,7 @@ from tallystick.services.books.database.unknown_entries import known_row_conditi
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.queries.active_limits import make_limits_lookup
 from tallystick.services.books.queries.periods import height_expression
+from tallystick.services.db.batches import batched
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.payment_customers import CustomerLookup
 from tallystick.services.fraud.payment_record import (
@@ -34,7 +35,6 @@ from tallystick.services.fraud.payment_record import (
     ObservedPayment,
     PaymentResult,
 )
-from tallystick.services.personal_data.person_keys import batched
 
 BEFORE_ALL: Final = -1
 """The position before the first payment."""

@@ -21,7 +21,7 @@ from tallystick.network.proofs.uetr_ids import ids_for_uetr
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.config import load_config as load_books
 from tallystick.services.books.database.read_snapshot import Books

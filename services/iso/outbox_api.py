@@ -8,10 +8,10 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.middleware import PRINCIPAL, reauthorize
 from tallystick.server.http.readiness import DRAINING
 from tallystick.server.http.route import RouteTable
-from tallystick.services.books.api.route_table import parse_json_body
 from tallystick.services.iso.delivery.outbox import BATCH_MAX, Outbox
 from tallystick.services.iso.store.outbox_store import Kind
 

@@ -20,7 +20,7 @@ from tallystick.common import tracing
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.app.reader import sleep_unless_stopped
+from tallystick.services.books.app.retries import sleep_unless_stopped
 from tallystick.services.books.database.store import payment_traces
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.responses import GatewayResponses

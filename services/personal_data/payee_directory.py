@@ -33,6 +33,7 @@ from tallystick.common.errors import invariant
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.identifiers import (
@@ -43,7 +44,6 @@ from tallystick.services.personal_data.identifiers import (
 )
 from tallystick.services.personal_data.payee_conflicts import PayeeConflict, plan_additions
 from tallystick.services.personal_data.payee_entry import Payee, bic_identifier
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.tables import NUMBER, STORE, link_records, relink_record
 from tallystick.services.personal_data.vault import PersonId, Vault
 

@@ -5,6 +5,7 @@ from typing import Final
 
 from sqlalchemy import Connection, delete, select
 
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
@@ -19,7 +20,6 @@ from tallystick.services.personal_data.payee_directory import (
     find_entries,
     index_payees,
 )
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.record_kinds import (
     SAMPLE_SIZE,
     After,

@@ -7,10 +7,9 @@ by mistake can be split again. Names never join groups, since many people share 
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import islice
+from collections.abc import Collection, Iterable, Sequence
 from os import urandom
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from sqlalchemy import (
     BigInteger,
@@ -30,15 +29,12 @@ from sqlalchemy import (
     update,
 )
 
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, NUMBER_MARK
 
-T = TypeVar("T")
-
 KEY_BYTES: Final = 32
 ID_BYTES: Final = 16
-VALUES_PER_QUERY_MAX: Final = 1_000
-"""Maximum number of values in one SQL condition."""
 
 KEYS: Final = MetaData()
 KEY_DATABASE_INFO: Final = Table(
@@ -294,13 +290,6 @@ def fetch_keys(connection: Connection, people: Iterable[bytes]) -> dict[bytes, b
         for batch in batched(people)
         for person, key in connection.execute(_KEYS, {"keys": batch}).all()
     }
-
-
-def batched(values: Iterable[T]) -> Iterator[list[T]]:
-    """Split values into batches that are small enough for one SQL condition in any database."""
-    iterator = iter(values)
-    while batch := list(islice(iterator, VALUES_PER_QUERY_MAX)):
-        yield batch
 
 
 def add_names(

@@ -25,7 +25,8 @@ from sqlalchemy import (
     select,
 )
 
-from tallystick.services.personal_data.person_keys import KEY_LIST, batched
+from tallystick.services.db.batches import batched
+from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 STORE: Final = MetaData()

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 import structlog
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.app.reader import retry_until_success, sleep_unless_stopped
+from tallystick.services.books.app.retries import retry_until_success, sleep_unless_stopped
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState

@@ -12,7 +12,7 @@ from typing import ClassVar
 from localnet.gateway import LocalGateway
 from localnet.waiting import wait_until_async
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.sync.block_follower import follow

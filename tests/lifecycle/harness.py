@@ -20,7 +20,7 @@ from tallystick.__main__ import app
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.wallet.blocking import BlockingWallet

@@ -20,8 +20,9 @@ from servers import patroni
 from servers.patroni import PatroniCluster
 from servers.server_folder import ServerDirectory
 from tallystick.services.books.config import load_config
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.store.tables import REFERENCES
-from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.db.connections import Database, SqliteDatabase, open_database
 from tallystick.services.db.postgres_hosts import connect

@@ -5,13 +5,12 @@ parameters. The visibility rules separately determine which details of a payment
 """
 
 from dataclasses import replace
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from aiohttp import web
 from msgspec import Struct
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel
 
-from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.route import Route, RouteTable
 from tallystick.services.books.api.access_recorder import RECORDER
@@ -25,7 +24,6 @@ from tallystick.services.books.database.store.access_log import AccessAction
 
 QUERY: Final[web.RequestKey[dict[str, str]]] = web.RequestKey("query", dict)
 """The non-empty query parameters of a request, checked against its route's declaration."""
-M = TypeVar("M", bound=BaseModel)
 
 
 class BooksRouteTable(RouteTable):
@@ -86,15 +84,3 @@ class BooksRouteTable(RouteTable):
         if isinstance(document, Struct):
             return web.json_response(text=encode_compact_json(document))
         return super().encode_document(request, document)
-
-
-async def parse_json_body(request: web.Request, model_type: type[M]) -> M:
-    """Parse the request's JSON body as `model_type`. Raise `Refused(BAD_REQUEST)` with the first
-    validation error.
-    """
-    try:
-        return model_type.model_validate_json(await request.read())
-    except ValidationError as error:
-        first_error = error.errors(include_url=False, include_input=False)[0]
-        location = ".".join(map(str, first_error["loc"])) or "request body"
-        raise bad_request_error(f"{location}: {first_error['msg']}") from None

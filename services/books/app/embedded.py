@@ -16,11 +16,11 @@ from sqlalchemy import select
 from tallystick.common.background_tasks import start_background_task
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.app.http_server import BooksServer, build_books_server
-from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.config import load_config
 from tallystick.services.books.database.payment_messages import MessageSource
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.read_snapshot import POLL_S
-from tallystick.services.books.database.tables import GENERATIONS
 from tallystick.services.books.statements.historical_proofs.jobs import run_proof_jobs
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.db.changes import Topic

@@ -28,7 +28,8 @@ from tallystick.server.process.supervisor import (
     run_process,
     run_service,
 )
-from tallystick.services.books.config import BooksConfig, database_url
+from tallystick.services.books.app.reader import open_books
+from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.payment_messages import MessageSource
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.time_zones import load_time_zone
@@ -40,7 +41,6 @@ from tallystick.services.books.statements.historical_proofs.jobs import (
     run_proof_jobs,
 )
 from tallystick.services.books.statements.proofs import resolve_proof_heights
-from tallystick.services.db.connections import Database, open_database
 
 RESTART_DELAY_S: Final = 0.5
 """Initial delay before restarting the follower.
@@ -56,10 +56,6 @@ FOLLOWER_NICENESS: Final = 10
 """The follower's niceness. It gets about a tenth of a busy core; idle priority could starve it."""
 
 log = structlog.get_logger("books")
-
-
-def open_books(config: BooksConfig, source: Path) -> Database:
-    return open_database(database_url(config, source.parent.resolve()), config.replica)
 
 
 def run_books(

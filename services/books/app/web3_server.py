@@ -42,7 +42,7 @@ from tallystick.services.books.api.dependencies import build_viewer
 from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.app.api import build_middleware_dependencies
 from tallystick.services.books.app.credentials import load_credentials
-from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.status_handlers import report_readiness
 from tallystick.services.books.app.web3_route import ETHEREUM, RPC_HANDLER

@@ -43,9 +43,10 @@ from tallystick.services.books.sync.alerts import (
     raise_alert,
     resolve_alert,
 )
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data import person_keys, tables
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
-from tallystick.services.personal_data.person_keys import STORES, batched
+from tallystick.services.personal_data.person_keys import STORES
 from tallystick.services.personal_data.record_kinds import DataSubject, RecordKind
 from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
 

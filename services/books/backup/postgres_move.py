@@ -16,18 +16,14 @@ from typing import Final
 from sqlalchemy import Connection, inspect, select
 
 from tallystick.common.errors import OperationalError
+from tallystick.services.books.database.permanent_tables import GENERATIONS, PERMANENT_METADATA
 from tallystick.services.books.database.shard import load_shard, record_shard
 from tallystick.services.books.database.sql_views import create_views
 from tallystick.services.books.database.store.migration_runner import (
     has_pending_migrations,
     migrate,
 )
-from tallystick.services.books.database.tables import (
-    FORMAT,
-    GENERATIONS,
-    PERMANENT_METADATA,
-    define_generation_tables,
-)
+from tallystick.services.books.database.tables import FORMAT, define_generation_tables
 from tallystick.services.books.index import account_proofs, node_status
 from tallystick.services.books.statements.historical_proofs import jobs
 from tallystick.services.books.sync import progress

@@ -4,8 +4,9 @@ They belong to a generation, like the rest of `tables.Tables`. Plain payments ne
 so they store account ids and asset codes instead of internal numbers.
 """
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+import msgspec
 from sqlalchemy import (
     BigInteger,
     Boolean,
@@ -19,6 +20,12 @@ from sqlalchemy import (
     Table,
     Text,
 )
+
+from tallystick.network.wire.transactions.controls import LimitRow
+
+decode_rows: Final = msgspec.msgpack.Decoder(tuple[LimitRow, ...]).decode
+"""Decodes the columns `limit_rows` and `rows_before`."""
+NO_ROWS: Final = msgspec.msgpack.encode(())
 
 Number = BigInteger().with_variant(Integer, "sqlite")
 """A 64-bit integer in both databases. As a SQLite primary key it is the rowid and needs no

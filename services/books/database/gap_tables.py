@@ -11,7 +11,8 @@ from sqlalchemy import Column, Connection, LargeBinary, Table, func, select
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import INDEX_MAX
-from tallystick.services.books.database.tables import PERMANENT_METADATA, Number, Tables
+from tallystick.services.books.database.permanent_tables import PERMANENT_METADATA
+from tallystick.services.books.database.tables import Number, Tables
 
 CARRIED_INDEX: Final = (INDEX_MAX + 1) // 2
 OPENING_ID: Final = b""

@@ -4,7 +4,7 @@ from sqlalchemy import Connection, inspect, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis, genesis_hash
-from tallystick.services.books.database.tables import GENERATIONS
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.db.connections import NOT_INITIALIZED
 
 

@@ -23,13 +23,9 @@ from tallystick.services.books.database.cache.local_cache import QueryCache
 from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.gap_tables import Gap, load_gaps
 from tallystick.services.books.database.payment_messages import MessageSource
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.shard import Shard, load_shard
-from tallystick.services.books.database.tables import (
-    FORMAT,
-    GENERATIONS,
-    Tables,
-    define_generation_tables,
-)
+from tallystick.services.books.database.tables import FORMAT, Tables, define_generation_tables
 from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.db.changes import Topic
 from tallystick.services.db.connections import NOT_INITIALIZED, Database

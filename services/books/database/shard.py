@@ -8,12 +8,8 @@ from sqlalchemy import Column, Connection, Index, Integer, Table, delete, insert
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.tables import (
-    GENERATIONS,
-    PERMANENT_METADATA,
-    Number,
-    define_generation_tables,
-)
+from tallystick.services.books.database.permanent_tables import GENERATIONS, PERMANENT_METADATA
+from tallystick.services.books.database.tables import Number, define_generation_tables
 from tallystick.wallet.transport.network_file import resolve_bank_numbers
 
 Shard: TypeAlias = frozenset[int] | None

@@ -21,7 +21,6 @@ from sqlalchemy import (
     SmallInteger,
     String,
     Table,
-    Text,
     TypeDecorator,
 )
 
@@ -31,7 +30,6 @@ from tallystick.services.books.database.control_tables import (
     ControlTables,
     PendingTables,
     define_control_tables,
-    define_incoming_tables,
     define_pending_tables,
 )
 from tallystick.services.books.database.control_tables import Number as Number  # noqa: PLC0414  # an explicit re-export
@@ -62,71 +60,15 @@ release can read, but not write, format `FORMAT + 1`. An incompatible change the
 """
 CHUNK_ENTRIES: Final = 1_024
 """Number of entries summarized by one row of `stretches`."""
+NO_ASSET: Final = 0
+"""The asset number used in `entries` for all invalid asset codes."""
+QUARTER_MS: Final = 900_000
+"""The length of an interval in `flows` and `holdings`."""
+SETTLED: Final = 0
+"""The `reason` value of settled payments."""
 REMOVAL_KINDS: Final = (NUMBER_BY_KIND[Seize], NUMBER_BY_KIND[Redeem])
 """The kinds that debit an account without counting towards its limits."""
 ATTEST: Final = NUMBER_BY_KIND[Attest]
-
-PERMANENT_METADATA: Final = MetaData()
-"""The tables that a rebuild does not touch."""
-
-INCOMING: Final = define_incoming_tables(PERMANENT_METADATA)
-
-RECORDS: Final = Table(
-    "records",
-    PERMANENT_METADATA,
-    Column("last", Number, primary_key=True, autoincrement=False),
-    Column("first", Number, nullable=False),
-    Column("data", LargeBinary, nullable=False),
-)
-"""Compressed ranges of certified blocks as received from nodes, keyed by their last height."""
-
-EPOCHS: Final = Table(
-    "epochs",
-    PERMANENT_METADATA,
-    Column("epoch", Number, primary_key=True, autoincrement=False),
-    Column("step", LargeBinary, nullable=False),
-)
-"""The `EpochStep` that started each epoch, from epoch 1 on."""
-
-FEED_EVIDENCE: Final = Table(
-    "feed_evidence",
-    PERMANENT_METADATA,
-    Column("epoch", Number, primary_key=True, autoincrement=False),
-    Column("signer", Integer, primary_key=True, autoincrement=False),
-    Column("summaries", Text, nullable=False),
-)
-"""For each validator that signed a false feed, a JSON list of its `SignedFeedSummary` and of those
-that contradict it.
-"""
-
-GENERATIONS: Final = Table(
-    "generations",
-    PERMANENT_METADATA,
-    Column("number", Integer, primary_key=True, autoincrement=False),
-    Column("state", String(8), nullable=False),
-    Column("format", Integer, nullable=False),
-    Column("genesis", LargeBinary, nullable=False),
-    Column("height", Number, nullable=False),
-    Column("link", LargeBinary, nullable=False),
-)
-"""One row per table generation.
-
-`state` is filling, current or old. `height` and `link` identify the last block written to the
-generation, and change in the same transaction as its rows. `genesis` is the genesis hash.
-"""
-
-ALARMS: Final = Table(
-    "alarms",
-    PERMANENT_METADATA,
-    Column("number", Integer, primary_key=True),
-    Column("kind", String(32), nullable=False),
-    Column("since_ms", Number, nullable=False),
-    Column("ended_ms", Number),
-    Column("height", Number, nullable=False),
-    Column("about", String(128), nullable=False),
-    Column("sentence", String(1024), nullable=False),
-)
-"""Alerts for the operator, such as a balance mismatch or two certified blocks at one height."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ from tallystick.services.books.payments.instructions import (
     SignedInstruction,
     load_signed_instruction,
 )
-from tallystick.services.books.payments.queue_option import build_queue_url, explain_outcome
+from tallystick.services.books.payments.queue_option import build_queue_url
 from tallystick.services.books.queries.account_lookup import get_allowance
 from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.current_payments import list_current_payments
@@ -36,6 +36,7 @@ from tallystick.services.books.queries.governance_changes import (
     ChangeQuery,
     list_governance_changes,
 )
+from tallystick.services.books.queries.outcome_advice import explain_outcome
 from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.queries.payment_refs import REFUNDS_SHOWN_MAX
 from tallystick.services.books.queries.payments import get_payment

@@ -43,7 +43,6 @@ from tallystick.services.books.payments.approvals.queries import (
     ApprovalView,
     list_payment_approvals,
 )
-from tallystick.services.books.payments.queue_option import explain_outcome
 from tallystick.services.books.queries.current_payments import (
     attach_later_statuses,
     build_message_key,
@@ -53,6 +52,7 @@ from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.index_ranges import bank_condition
 from tallystick.services.books.queries.message_details import read_message_progress
 from tallystick.services.books.queries.name_lookup import lookup_account_number
+from tallystick.services.books.queries.outcome_advice import explain_outcome
 from tallystick.services.books.queries.payment_refs import REFUNDS_SHOWN_MAX
 from tallystick.services.books.queries.payments import get_payment, get_payment_legs
 from tallystick.services.books.queries.periods import get_block_time_ms

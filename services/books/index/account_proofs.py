@@ -8,13 +8,13 @@ building statements are in other modules.
 import zlib
 from typing import Final
 
-from sqlalchemy import Column, Connection, LargeBinary, Table, func, insert, select
+from sqlalchemy import Connection, func, insert, select
 
 from tallystick.network.proofs.state_records import PROVEN_RECORD, ProvenRecord
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
+from tallystick.services.books.database.permanent_tables import ACCOUNT_PROOFS
 
 PROOF_INTERVAL_MS: Final = 12 * 3_600_000
 """Half of the maximum gap between two proofs, so that one can be missed."""
@@ -22,17 +22,6 @@ DUE_ACCOUNTS_MAX: Final = 100
 """Maximum number of accounts that `find_accounts_due_for_proof` returns per call."""
 PROOF_ACCOUNTS_MAX: Final = 10_000
 """Maximum number of accounts for which proofs are stored. Each takes about 4 MB a year."""
-ACCOUNT_PROOFS: Final = Table(
-    "account_proofs",
-    PERMANENT_METADATA,
-    Column("account", LargeBinary, primary_key=True),
-    Column("height", Number, primary_key=True, autoincrement=False),
-    Column("time_ms", Number, nullable=False),
-    Column("data", LargeBinary),
-)
-"""Compressed account proofs (`ProvenRecord`). A row at height 0 has no proof and marks the
-opt-in.
-"""
 
 
 def enable_proofs(connection: Connection, account: bytes, now_ms: int) -> None:

@@ -25,9 +25,10 @@ from tallystick.services.books.database.gap_tables import (
     Gap,
     load_gaps,
 )
+from tallystick.services.books.database.permanent_tables import EPOCHS, RECORDS
 from tallystick.services.books.database.store.fraud_dispositions import has_fraud_tables
 from tallystick.services.books.database.store.fraud_tables import SCORED_RANGES, lock_scores
-from tallystick.services.books.database.tables import EPOCHS, RECORDS, define_generation_tables
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.certified_block import Block, VerifiedRange
 from tallystick.services.books.index.projection.bank_changes import get_root_account

@@ -16,8 +16,8 @@ from sqlalchemy import Connection, delete, func, insert, select, update
 from tallystick.network.proofs.feed_pages import FeedBlock
 from tallystick.network.proofs.incoming_findings import CreditFindings, IncomingBatch, IncomingHead
 from tallystick.services.books.database.cursor import first_block_position
+from tallystick.services.books.database.permanent_tables import GENERATIONS, INCOMING
 from tallystick.services.books.database.shard import Shard, covers_shard, load_shard
-from tallystick.services.books.database.tables import GENERATIONS, INCOMING
 from tallystick.services.books.index.projection.bulk_insert import Row, build_row, insert_rows
 
 GAP_ALERT: Final = "findings on incoming payments"

@@ -5,31 +5,15 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from sqlalchemy import (
-    Boolean,
-    Column,
     Connection,
-    Integer,
-    String,
-    Table,
     insert,
     inspect,
     select,
     update,
 )
 
-from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
+from tallystick.services.books.database.permanent_tables import NODE_STATES
 
-_STATES: Final = Table(
-    "node_states",
-    PERMANENT_METADATA,
-    Column("name", String(64), primary_key=True),
-    Column("node", Integer),
-    Column("answers", Boolean, nullable=False),
-    Column("height", Number),
-    Column("block_time_ms", Number),
-    Column("answered_ms", Number),
-    Column("sentence", String(512), nullable=False),
-)
 MESSAGE_LENGTH_MAX: Final = 512
 
 
@@ -59,7 +43,7 @@ def store_node_states(connection: Connection, states: Sequence[NodeState]) -> No
     """Store the results of one polling round, and delete nodes that are no longer in
     network.json.
     """
-    columns = _STATES.c
+    columns = NODE_STATES.c
     stored_names = set(connection.scalars(select(columns.name)))
     for state in states:
         optional_values = {
@@ -74,16 +58,18 @@ def store_node_states(connection: Connection, states: Sequence[NodeState]) -> No
         values["answers"] = state.answers
         values["sentence"] = state.sentence[:MESSAGE_LENGTH_MAX]
         if state.name in stored_names:
-            connection.execute(update(_STATES).where(columns.name == state.name).values(values))
+            connection.execute(update(NODE_STATES).where(columns.name == state.name).values(values))
         else:
-            connection.execute(insert(_STATES).values(name=state.name, **values))
+            connection.execute(insert(NODE_STATES).values(name=state.name, **values))
     removed_names = stored_names - {state.name for state in states}
     if removed_names:
-        connection.execute(_STATES.delete().where(columns.name.in_(sorted(removed_names))))
+        connection.execute(NODE_STATES.delete().where(columns.name.in_(sorted(removed_names))))
 
 
 def load_node_states(connection: Connection) -> tuple[NodeState, ...]:
     """Return the status of every node, sorted by name. Empty if the follower has never run."""
-    if not inspect(connection).has_table(_STATES.name):
+    if not inspect(connection).has_table(NODE_STATES.name):
         return ()
-    return tuple(NodeState(*row) for row in connection.execute(select(_STATES).order_by("name")))
+    return tuple(
+        NodeState(*row) for row in connection.execute(select(NODE_STATES).order_by("name"))
+    )

@@ -14,9 +14,10 @@ from sqlalchemy.schema import DropTable
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
 from tallystick.services.books.database.network_check import check_network
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.shard import SHARD_BANKS, Shard, load_shard, record_shard
 from tallystick.services.books.database.sql_views import create_views
-from tallystick.services.books.database.tables import FORMAT, GENERATIONS, define_generation_tables
+from tallystick.services.books.database.tables import FORMAT, define_generation_tables
 from tallystick.services.books.index.base_store import apply_next_base
 from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
 from tallystick.services.books.index.certified_block import Block

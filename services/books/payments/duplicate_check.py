@@ -12,15 +12,14 @@ from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.network.wire.errors import Refused, bad_field_error
+from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
-from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.payments import get_payment
+from tallystick.services.books.queries.payments import find_payment_by_key
 from tallystick.services.books.queries.resubmissions import find_resubmission
 from tallystick.wallet.core.retry_ids import iter_retry_references
 
@@ -28,22 +27,6 @@ BEFORE: Final = "before"
 """Query parameter that makes the payment page say that this payment was already made and was not
 paid again.
 """
-
-
-def find_payment_by_key(
-    snapshot: ReadSnapshot, viewer: Viewer, payer: AccountId, payment_id: PaymentId
-) -> IndexedPayment | None:
-    """Return the payment that consumed the payer's idempotency key `payment_id`, whatever its
-    outcome, or None if the key is unused.
-    """
-    try:
-        payment = get_payment(snapshot, viewer, (payer, payment_id))
-    except Refused as error:
-        if error.reason is not RejectReason.NOT_FOUND:
-            raise
-        return None
-    # Anyone can cause a rejection for these reasons, so it does not consume the key.
-    return None if payment.reason in ID_NOT_CONSUMED_REASONS else payment
 
 
 def choose_attempt_key(

@@ -45,7 +45,6 @@ from tallystick.services.books.payments.duplicate_check import (
     can_derive_retry_id,
     choose_attempt_key,
     choose_retry_reference,
-    find_payment_by_key,
     payment_page_url,
 )
 from tallystick.services.books.payments.instructions import list_issued_assets
@@ -54,7 +53,7 @@ from tallystick.services.books.queries.account_lookup import list_accounts, load
 from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.payments import get_payment
+from tallystick.services.books.queries.payments import find_payment_by_key, get_payment
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,

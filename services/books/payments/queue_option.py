@@ -3,12 +3,8 @@
 from typing import Final
 from urllib.parse import urlencode
 
-from sqlalchemy import or_, select
-
 from tallystick.network.proofs.business_calendar import CalendarRecord, Phase
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
-from tallystick.network.proofs.pending_records import PendingState
-from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, ParticipantId, PaymentId
 from tallystick.network.wire.money import format_amount
@@ -21,22 +17,12 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.decoded_transactions import PAYMENT, TRANSFER
 from tallystick.services.books.payments.duplicate_check import can_derive_retry_id
 from tallystick.services.books.queries.business_dates import load_current_calendar
-from tallystick.services.books.queries.entry_advice import advice_for_entry
 from tallystick.services.books.queries.limit_rows import get_bank_role_holders
-from tallystick.services.books.queries.name_lookup import lookup_account_number, lookup_asset_number
-from tallystick.services.books.queries.payments import get_payment_legs
-from tallystick.services.books.queries.rejection_advice import Advice
-from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.queue_builder import QUEUED_FOR_MS, parse_priority
 from tallystick.wallet.core.tx_builder import Terms
 
 _QUEUE_WOULD_HELP: Final = (RejectReason.INSUFFICIENT_FUNDS, RejectReason.NOT_PERMITTED)
-_BEHIND_QUEUE_ADVICE: Final = Advice(
-    "A more urgent payment is queued",
-    "No money was moved. The account had enough funds, but an urgent or high payment in its queue "
-    "must settle first. Queue this payment, or fund or cancel the other one.",
-)
 
 
 def can_queue(snapshot: ReadSnapshot, viewer: Viewer, account: bytes) -> bool:
@@ -120,37 +106,3 @@ def build_queue_url(snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPaym
         "replaces": str(payment.place),
     }
     return f"/pay?{urlencode(fields)}" if can_derive_retry_id(payment) else None
-
-
-def explain_outcome(snapshot: ReadSnapshot, viewer: Viewer, payment: IndexedPayment) -> Advice:
-    """Return the advice for a payment. The ledger reports one behind the queue as unfunded."""
-    if (
-        payment.reason is RejectReason.INSUFFICIENT_FUNDS
-        and payment.status is Status.REJECTED
-        and not viewer.is_customer
-        and payment.asset is not None
-        and len(get_payment_legs(snapshot, viewer, payment.place)) == 1
-        and _was_behind_queue(snapshot, payment, payment.asset.code, payment.asked_minor or 0)
-    ):
-        return _BEHIND_QUEUE_ADVICE
-    return advice_for_entry(payment)
-
-
-def _was_behind_queue(
-    snapshot: ReadSnapshot, payment: IndexedPayment, code: str, amount_minor: int
-) -> bool:
-    """Return whether the payer had the funds for a payment while another one was queued."""
-    payer = lookup_account_number(snapshot, payment.payer.account)
-    asset = lookup_asset_number(snapshot, code)
-    position = payment.place.position
-    waits = snapshot.tables.waits.c
-    if fetch_running_totals(snapshot, payer, asset, position).balance_minor < amount_minor:
-        return False
-    query = select(waits.position).where(
-        waits.payer == payer,
-        or_(waits.ended.is_(None), waits.ended > position),
-        waits.position < position,
-        waits.asset == asset,
-        waits.state == int(PendingState.QUEUED),
-    )
-    return snapshot.connection.scalar(query.limit(1)) is not None

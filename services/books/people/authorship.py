@@ -10,11 +10,13 @@ from typing import Any, Final
 
 from sqlalchemy import Column, ColumnElement, Connection, Row, func, select, update
 
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.store import notes
 from tallystick.services.books.database.store.case_tables import ACCESS_LOG
 from tallystick.services.books.database.store.fraud_tables import VERDICT_HISTORY, VERDICTS
 from tallystick.services.books.database.store.tables import NOTES
-from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.database.tables import define_generation_tables
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.authors import (
     ERASED_AUTHOR,
     conceal_principal,
@@ -24,7 +26,7 @@ from tallystick.services.personal_data.authors import (
 )
 from tallystick.services.personal_data.identifiers import USER
 from tallystick.services.personal_data.payee_directory import PAYEES
-from tallystick.services.personal_data.person_keys import ID_BYTES, batched
+from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.postgres_scrub import drop_statistics
 from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
 from tallystick.services.personal_data.vault import Vault

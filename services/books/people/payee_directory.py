@@ -24,12 +24,12 @@ from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.payee_names import attach_payee_names
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data import payee_directory as payees
 from tallystick.services.personal_data.authors import conceal_principal
 from tallystick.services.personal_data.payee_conflicts import PayeeConflict
 from tallystick.services.personal_data.payee_directory import AddPayeesResult, Entry
 from tallystick.services.personal_data.payee_entry import Payee, build_payee, parse_payee_query
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 MATCHES_MAX: Final = 5

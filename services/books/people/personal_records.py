@@ -8,6 +8,7 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tuple_, update
 
 from tallystick.network.proofs.receipts import Status
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.shard import load_shard
 from tallystick.services.books.database.store import approvals, notes, payment_references
 from tallystick.services.books.database.store.encryption import (
@@ -30,10 +31,10 @@ from tallystick.services.books.database.store.tables import (
     REFERENCES,
     WEBHOOKS,
 )
-from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.index.projection.decoded_transactions import SEIZE
 from tallystick.services.books.webhooks import subscriptions
-from tallystick.services.personal_data import person_keys
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.identifiers import fold_text, ledger_account_identifier
 from tallystick.services.personal_data.record_kinds import (
     SAMPLE_SIZE,
@@ -239,7 +240,7 @@ def _count_shared_references(
     payers = set(held_subject.accounts)
     received = {
         received_key
-        for batch in person_keys.batched(payers)
+        for batch in batched(payers)
         for received_key in find_received_payments(connection, batch)
     }
     return sum(payment_key[0] in payers or payment_key in received for payment_key in subject_keys)

@@ -17,10 +17,11 @@ from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
-from tallystick.services.books.api.route_table import BooksRouteTable, parse_json_body
+from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, INSTITUTIONS, READERS
 from tallystick.services.books.api.schemas import CursorText, Model, PlaceText
 from tallystick.services.books.database.cursor import (

@@ -22,7 +22,6 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.unknown_entries import decode_known_findings
 from tallystick.services.books.database.view_models import IndexedAccount, Usage
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.projection.controls import find_upgrade_position
 from tallystick.services.books.queries.active_limits import get_current_limits
 from tallystick.services.books.queries.index_ranges import (
     bank_condition,
@@ -38,6 +37,7 @@ from tallystick.services.books.queries.name_lookup import (
     tier_expression,
 )
 from tallystick.services.books.queries.periods import find_first_position_from
+from tallystick.services.books.queries.protocol_upgrades import find_upgrade_position
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 
 ACCOUNTS_MAX: Final = 200

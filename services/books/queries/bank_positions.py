@@ -10,9 +10,9 @@ from sqlalchemy import ColumnElement, func, select
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import QUARTER_MS
 from tallystick.services.books.database.view_models import Position, Supply
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.projection.bank_flows import QUARTER_MS
 from tallystick.services.books.index.projection.decoded_transactions import REDEEM
 from tallystick.services.books.queries.bank_accounts import (
     derive_root_account,

@@ -16,9 +16,9 @@ from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.books.database.tables import QUARTER_MS, SETTLED
 from tallystick.services.books.database.view_models import Flow, RejectionCount, ThroughputInterval
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.projection.bank_flows import QUARTER_MS, SETTLED
 from tallystick.services.books.queries.name_lookup import (
     assets_by_number,
     bank_name,

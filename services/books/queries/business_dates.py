@@ -14,17 +14,17 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 from zoneinfo import ZoneInfo
 
-from sqlalchemy import Executable, Table, select
+from sqlalchemy import Connection, Executable, Table, select
 
-from tallystick.network.proofs.business_calendar import CalendarRecord
+from tallystick.network.proofs.business_calendar import CALENDAR_RECORD, NO_CALENDAR, CalendarRecord
 from tallystick.network.wire.date_periods import midnight_ms
 from tallystick.network.wire.transactions.queues import (
     BusinessDay,
     date_from_number,
     date_to_number,
 )
+from tallystick.services.books.database.queue_tables import QueueTables
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.index.projection.calendars import load_calendar
 from tallystick.services.books.queries.periods import (
     Period,
     find_height_at,
@@ -55,6 +55,20 @@ class _Boundary(NamedTuple):
     time_ms: int
     is_final: bool
     is_midnight: bool = False
+
+
+def load_calendar(
+    connection: Connection, tables: QueueTables, asset: str, position: int
+) -> CalendarRecord:
+    """Return an asset's calendar as the ledger had it after `position`, or `NO_CALENDAR`."""
+    versions = tables.calendars.c
+    record = connection.scalar(
+        select(versions.record)
+        .where(versions.asset == asset, versions.position <= position)
+        .order_by(versions.position.desc())
+        .limit(1)
+    )
+    return NO_CALENDAR if record is None else CALENDAR_RECORD.decode_trusted(record)
 
 
 def load_current_calendar(snapshot: ReadSnapshot, asset: str) -> CalendarRecord:

@@ -5,6 +5,7 @@ indexing a plain payment costs nothing more.
 """
 
 from collections.abc import Iterator
+from enum import StrEnum
 from typing import Final, NamedTuple
 
 from sqlalchemy import func, select
@@ -13,13 +14,27 @@ from tallystick.contracts.authorization import ROOT_SERIAL
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.index.projection.control_warnings import WarningKind
 from tallystick.services.books.queries.periods import find_last_position_before
 
 REPORTED_MS: Final = 86_400_000
 """How long after its block a transaction is reported."""
 CLOSED_MS_MAX: Final = 7 * 86_400_000
 """How far before that the funding of an account is searched for, if no day has opened since."""
+
+
+class WarningKind(StrEnum):
+    """The ways around a control that the books service reports."""
+
+    CUT_OFF = "cut-off"
+    """After the interbank cut-off, a bank funded one of its accounts, which paid another bank."""
+    NEW_APPROVER = "new-approver"
+    """An approver of a seizure or day extension was appointed or rekeyed in the 7 days before."""
+    JOINT_ACCOUNT = "joint-account"
+    """A root account replaced the keys of another account that needed several signatures."""
+    DUAL_APPROVAL = "dual-approval"
+    """A root account raised or removed a dual approval threshold."""
+    VALIDATOR_KEY = "validator-key"
+    """A validator set change was rejected because one of its keys was already used."""
 
 
 class ControlWarning(NamedTuple):

@@ -21,10 +21,10 @@ from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import IndexedPayment, LaterStatus, Page
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
-from tallystick.services.books.index.projection.pauses import load_pauses
 from tallystick.services.books.queries.filter_sql import find_last_listed_position
 from tallystick.services.books.queries.filters import ListView, PaymentQuery
 from tallystick.services.books.queries.message_details import read_message_progress
+from tallystick.services.books.queries.pauses import load_pauses
 from tallystick.services.books.queries.payments import list_payments
 
 

@@ -23,8 +23,7 @@ from tallystick.services.books.database.store.customer_payments import (
     decrypt_customer_name,
     load_customer_payments,
 )
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.index.projection.writer_cache import NO_ASSET
+from tallystick.services.books.database.tables import NO_ASSET, id_suffix
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.books.queries.index_ranges import (
     entry_join_condition,

@@ -25,8 +25,7 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Issue
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import ATTEST, REMOVAL_KINDS
-from tallystick.services.books.index.projection.writer_cache import NO_ASSET
+from tallystick.services.books.database.tables import ATTEST, NO_ASSET, REMOVAL_KINDS
 from tallystick.services.books.queries.index_scan import IndexRange
 from tallystick.services.books.queries.name_lookup import asset_exists, lookup_asset_number
 from tallystick.services.books.queries.periods import height_expression

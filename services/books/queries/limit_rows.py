@@ -12,11 +12,11 @@ from sqlalchemy import ColumnElement, and_, false, or_, select
 
 from tallystick.contracts.aml.measures import Source
 from tallystick.network.wire.transactions.controls import LimitRow
+from tallystick.services.books.database.control_tables import NO_ROWS, decode_rows
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Asset, Page, Party
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
-from tallystick.services.books.index.projection.controls import NO_ROWS, decode_rows
 from tallystick.services.books.queries.name_lookup import (
     load_assets_by_code,
     load_parties_by_account,

@@ -7,8 +7,8 @@ from sqlalchemy import ColumnElement, and_, or_, select
 
 from tallystick.network.proofs.receipts import EPOCH_STEP
 from tallystick.network.wire.membership import MemberEntry
+from tallystick.services.books.database.permanent_tables import ALARMS, EPOCHS, RECORDS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import ALARMS, EPOCHS, RECORDS
 from tallystick.services.books.database.view_models import (
     AsOf,
     MemberState,

@@ -12,6 +12,7 @@ from sqlalchemy import ColumnElement, Select, or_, select
 from tallystick.network.proofs.outcome_checks import ID_NOT_CONSUMED_REASONS
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
@@ -188,6 +189,22 @@ def get_payment(
 ) -> IndexedPayment:
     """Return the first leg of a payment that the viewer may see. See `get_payment_legs`."""
     return get_payment_legs(snapshot, viewer, locator)[0]
+
+
+def find_payment_by_key(
+    snapshot: ReadSnapshot, viewer: Viewer, payer: AccountId, payment_id: PaymentId
+) -> IndexedPayment | None:
+    """Return the payment that consumed the payer's idempotency key `payment_id`, whatever its
+    outcome, or None if the key is unused.
+    """
+    try:
+        payment = get_payment(snapshot, viewer, (payer, payment_id))
+    except Refused as error:
+        if error.reason is not RejectReason.NOT_FOUND:
+            raise
+        return None
+    # Anyone can cause a rejection for these reasons, so it does not consume the key.
+    return None if payment.reason in ID_NOT_CONSUMED_REASONS else payment
 
 
 def get_payment_legs(

@@ -25,10 +25,10 @@ from tallystick.services.books.database.cursor import (
     decode_position,
     last_block_position,
 )
+from tallystick.services.books.database.permanent_tables import ACCOUNT_PROOFS
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.account_proofs import ACCOUNT_PROOFS
 from tallystick.services.books.index.block_store.block_ranges import is_following_feed
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.queries.account_history import history

@@ -13,7 +13,8 @@ from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.tables import FEED_EVIDENCE, define_generation_tables
+from tallystick.services.books.database.permanent_tables import FEED_EVIDENCE
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import load_validator_set_changes
 from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.index.incoming_findings import (

@@ -7,7 +7,6 @@ This module interprets HTTP responses. Block verification and node selection are
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final, Protocol
 
 import msgspec
@@ -30,13 +29,13 @@ from tallystick.network.proofs.trust import Trust
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.app.node_token import read_token
 from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.database.shard import resolve_configured_shard
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.history.streaming_response import open_stream
 from tallystick.wallet.reads.node_reader import Reader
-from tallystick.wallet.transport.app_token import AppToken
 from tallystick.wallet.transport.endpoints import Endpoint, Endpoints, Silent, Timeouts
 from tallystick.wallet.transport.network_file import EndpointEntry, NetworkFile
 from tallystick.wallet.transport.tls import Credentials
@@ -53,7 +52,6 @@ COSIGNER_WAIT_MS: Final = 2_000
 BASE_STATE_BYTES_MAX: Final = 2**31
 """The largest base state that is downloaded into memory, which is about five million accounts."""
 BASE_STATE_TIMEOUT_S: Final = 1_800.0
-TOKEN_BYTES_MAX: Final = 16 * 1024
 
 _TIMEOUTS: Final = Timeouts(answer_s=RESPONSE_TIMEOUT_S)
 _decode_batches = msgspec.msgpack.Decoder(list[bytes]).decode
@@ -315,27 +313,3 @@ def select_nodes(network: NetworkFile, names: Sequence[str]) -> tuple[EndpointEn
         )
     entries = [entries_by_name[name] for name in names] or entries_by_name.values()
     return (*entries, *network.fallbacks)
-
-
-def read_token(path: Path) -> str | AppToken:
-    """Read an access token from a file, or client credentials for obtaining one from a TOML file.
-
-    Raises `OperationalError` if the file is unreadable or invalid.
-    """
-    if path.suffix == ".toml":
-        try:
-            return AppToken.load(path)
-        except BadFile as error:
-            raise OperationalError(error.message) from None
-    try:
-        with path.open("rb") as file:
-            token = file.read(TOKEN_BYTES_MAX).decode("ascii").strip()
-    except OSError as error:
-        raise OperationalError(f"cannot read the token {path}: {error.strerror}") from None
-    except ValueError:
-        token = ""
-    if not token or len(token.split()) != 1:
-        raise OperationalError(
-            f"{path} does not contain a token; create one with `tallystick network token`"
-        )
-    return token

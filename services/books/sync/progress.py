@@ -5,11 +5,7 @@ checks.
 from dataclasses import dataclass
 
 from sqlalchemy import (
-    Column,
     Connection,
-    Integer,
-    String,
-    Table,
     bindparam,
     insert,
     inspect,
@@ -17,20 +13,13 @@ from sqlalchemy import (
     update,
 )
 
-from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
-
-_PROGRESS_TABLE = Table(
-    "following",
-    PERMANENT_METADATA,
-    Column("number", Integer, primary_key=True, autoincrement=False),
-    Column("node", String(64), nullable=False),
-    Column("node_height", Number, nullable=False),
-    Column("answered_ms", Number, nullable=False),
-    Column("payments", Number, nullable=False),
-    Column("agreed_height", Number),
+from tallystick.services.books.database.permanent_tables import (
+    FOLLOWER_PROGRESS,
 )
-"""Has a single row, with number 1."""
-_UPDATE = update(_PROGRESS_TABLE).values(payments=_PROGRESS_TABLE.c.payments + bindparam("added"))
+
+_UPDATE = update(FOLLOWER_PROGRESS).values(
+    payments=FOLLOWER_PROGRESS.c.payments + bindparam("added")
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +45,9 @@ class FollowerProgress:
 
 def read_follower_progress(connection: Connection) -> FollowerProgress | None:
     """Return the follower's progress, or None if it has never run."""
-    if not inspect(connection).has_table(_PROGRESS_TABLE.name):
+    if not inspect(connection).has_table(FOLLOWER_PROGRESS.name):
         return None
-    columns = _PROGRESS_TABLE.c
+    columns = FOLLOWER_PROGRESS.c
     fields = columns.node, columns.node_height, columns.answered_ms, columns.payments
     row = connection.execute(select(*fields, columns.agreed_height)).one_or_none()
     return None if row is None else FollowerProgress(*row)
@@ -70,9 +59,9 @@ def record_progress(
     """Record the follower's progress. `payments` is the number indexed since the last call."""
     values = {"node": node, "node_height": node_height, "answered_ms": now_ms}
     if not connection.execute(_UPDATE, {**values, "added": payments}).rowcount:
-        connection.execute(insert(_PROGRESS_TABLE).values(**values, number=1, payments=payments))
+        connection.execute(insert(FOLLOWER_PROGRESS).values(**values, number=1, payments=payments))
 
 
 def record_reconciled_height(connection: Connection, height: int) -> None:
     """Record that an indexed balance matched an account proof at this height."""
-    connection.execute(update(_PROGRESS_TABLE).values(agreed_height=height))
+    connection.execute(update(FOLLOWER_PROGRESS).values(agreed_height=height))

@@ -17,8 +17,8 @@ from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire.genesis import Genesis
+from tallystick.services.books.database.permanent_tables import EPOCHS, RECORDS
 from tallystick.services.books.database.shard import Shard, covers_shard, load_shard
-from tallystick.services.books.database.tables import EPOCHS, RECORDS
 from tallystick.services.books.index import rebuild
 from tallystick.services.books.index.base_store import read_last_base_height
 from tallystick.services.books.index.block_store.block_ranges import (

@@ -8,7 +8,7 @@ from sqlalchemy import Select, Table, bindparam, select
 
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
-from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.db.batches import batched
 
 
 class AccountHolder(NamedTuple):

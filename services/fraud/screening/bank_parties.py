@@ -29,6 +29,7 @@ from tallystick.services.books.compliance.screening.requests import (
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.db.batches import batched
 from tallystick.services.fraud.screening.account_holders import AccountHolders
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.account_links import LinkedIds
@@ -38,7 +39,6 @@ from tallystick.services.personal_data.identifiers import (
     ledger_account_identifier,
 )
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 CUSTOMER: Final = "customer"

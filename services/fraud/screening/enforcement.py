@@ -45,11 +45,12 @@ from tallystick.services.books.compliance.screening.stopped_payments import Stop
 from tallystick.services.books.compliance.screening.tables import BLOCKED, STOPPED
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.projection.controls import (
+from tallystick.services.books.queries.name_lookup import load_parties_by_account
+from tallystick.services.books.queries.protocol_upgrades import (
     find_binding_orders_position,
     find_upgrade_position,
 )
-from tallystick.services.books.queries.name_lookup import load_parties_by_account
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import FALLBACK_S, Topic, change_rows
 from tallystick.services.fraud.screening.amount_blocking import AmountBlocking
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
@@ -60,7 +61,6 @@ from tallystick.services.fraud.screening.pending_checks import (
     describe_pending_payment,
 )
 from tallystick.services.fraud.screening.screener import Screener
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
 Control: TypeAlias = Attest | Restrict

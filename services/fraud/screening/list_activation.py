@@ -20,9 +20,9 @@ from tallystick.services.books.compliance.screening.lists import SILENT_MS, load
 from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.db.batches import batched
 from tallystick.services.fraud.config import SCORE_VALIDITY_MS
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
-from tallystick.services.personal_data.person_keys import batched
 
 SIGNING_MARGIN_MS: Final = 30_000
 """How long after its screening began a payment's attestation may be dated."""

@@ -34,11 +34,11 @@ from tallystick.services.books.compliance.screening.stopped_payments import (
 )
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
 from tallystick.services.books.database.store import access_log
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, change_rows
 from tallystick.services.db.connections import Database
 from tallystick.services.fraud.screening.hit_alerts import Finding
 from tallystick.services.fraud.screening.list_removals import collect_marks, read_entries
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 log = structlog.get_logger("fraud")

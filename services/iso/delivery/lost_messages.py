@@ -45,6 +45,7 @@ from tallystick.services.books.database.cursor import (
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.books.database.store.access_log import lock_access_log_head
 from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import FALLBACK_S, Topic
 from tallystick.services.db.server_identity import read_server_identity
 from tallystick.services.iso.delivery.sender import InterbankSender
@@ -56,7 +57,6 @@ from tallystick.services.iso.store.interbank_store import Key, existing_keys
 from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION, HUB_CARDS
 from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.tables import GATEWAY
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 POLL_INTERVAL_S: Final = 2.0

@@ -15,7 +15,7 @@ from msgspec import structs
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.clock import unix_ms
-from tallystick.services.books.app.reader import sleep_unless_stopped
+from tallystick.services.books.app.retries import sleep_unless_stopped
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.local_identity import LocalGateway

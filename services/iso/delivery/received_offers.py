@@ -28,6 +28,7 @@ from tallystick.services.books.compliance.screening.requests import add_requests
 from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.db.batches import batched
 from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.local_identity import AcceptanceTimes
 from tallystick.services.iso.delivery.outbox import Outbox
@@ -58,7 +59,6 @@ from tallystick.services.iso.store.offer_state import (
 from tallystick.services.iso.store.offer_store import to_offer_entry
 from tallystick.services.iso.store.outbox_store import add_entries
 from tallystick.services.iso.store.search_tokens import compute_text_tokens
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 ACCEPTING_STATUSES: Final = ("ACCP", "ACTC", "ACWP")

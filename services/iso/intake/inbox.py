@@ -30,7 +30,7 @@ import structlog
 from tallystick.common.atomic_files import sync_folder
 from tallystick.common.errors import OperationalError
 from tallystick.common.file_events import watch_path
-from tallystick.services.books.app.reader import sleep_unless_stopped
+from tallystick.services.books.app.retries import sleep_unless_stopped
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.intake.file_intake import (
     SMALL_FILE_BYTES_MAX,

@@ -30,6 +30,7 @@ from tallystick.services.books.database.store.customer_payments import (
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.queries.limit_rows import list_active_limit_sets
 from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.db.batches import batched
 from tallystick.services.iso.messages.customer_limits import Limit, LimitTable
 from tallystick.services.iso.messages.payment_status import (
     Verdict,
@@ -39,7 +40,6 @@ from tallystick.services.iso.store.customers import add_other_spellings, identif
 from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
 from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.services.personal_data.identifiers import NUMBER_MARK, ledger_account_identifier
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 OVER_LIMIT: Final = gateway_rejection_status(

@@ -35,14 +35,13 @@ from tallystick.services.iso.store.interbank_store import decode_key
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
 from tallystick.services.iso.store.search_tokens import (
-    SearchTokens,
     compute_text_tokens,
     end_to_end_id,
     remittance_reference,
 )
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE, decrypt_messages
-from tallystick.services.iso.store.tables import MESSAGES
+from tallystick.services.iso.store.tables import MESSAGES, SearchTokens
 from tallystick.services.personal_data.vault import Vault
 
 MATCHES_MAX: Final = 200

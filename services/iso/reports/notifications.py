@@ -16,7 +16,7 @@ import structlog
 
 from tallystick.network.iso20022.camt_writer import NOTIFICATION, Money, Report, build_report_file
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.books.app.reader import retry_until_success, sleep_unless_stopped
+from tallystick.services.books.app.retries import retry_until_success, sleep_unless_stopped
 from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition, decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.view_models import Line

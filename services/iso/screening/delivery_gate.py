@@ -37,6 +37,7 @@ from tallystick.services.books.compliance.screening.tables import REQUESTS
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.gaps import list_blocking_gaps
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, change_rows
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.screening.named_parties import extract_parties
@@ -48,7 +49,7 @@ from tallystick.services.iso.screening.unapplied_credits import (
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, State
 from tallystick.services.iso.store.interbank_tables import OFFERS, PASSED
-from tallystick.services.personal_data.person_keys import KEY_LIST, batched
+from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.vault import Vault
 
 T = TypeVar("T")

@@ -25,13 +25,9 @@ from tallystick.services.iso.interbank.envelope import (
 )
 from tallystick.services.iso.messages.data_subjects import SubjectsByUetr, resolve_data_subjects
 from tallystick.services.iso.store.interbank_tables import IS_OPEN_OFFER, OFFERS, PASSED
-from tallystick.services.iso.store.search_tokens import (
-    NO_TOKENS,
-    SearchTokens,
-    compute_search_tokens,
-)
+from tallystick.services.iso.store.search_tokens import NO_TOKENS, compute_search_tokens
 from tallystick.services.iso.store.stored_messages import decode_content, split_subject_ids
-from tallystick.services.iso.store.tables import OUTBOX
+from tallystick.services.iso.store.tables import OUTBOX, SearchTokens
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.tables import link_records, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault

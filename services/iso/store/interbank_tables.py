@@ -7,7 +7,7 @@ from typing import Final
 
 from sqlalchemy import Column, Index, LargeBinary, SmallInteger, String, Table, Text
 
-from tallystick.services.iso.store.search_tokens import SearchTokens, token_columns
+from tallystick.services.iso.store.tables import SearchTokens, token_columns
 from tallystick.services.personal_data.tables import NUMBER, STORE
 
 PASSED: Final = Table(

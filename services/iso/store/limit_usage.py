@@ -17,12 +17,12 @@ from tallystick.services.books.queries.index_ranges import (
     payer_entry_condition,
 )
 from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.db.batches import batched
 from tallystick.services.iso.messages.customer_limits import LimitTable
 from tallystick.services.iso.messages.payment_status import (
     REJECTED,
 )
 from tallystick.services.iso.store.tables import ANSWERS, GATEWAY, MESSAGES
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 _HALF: Final = 2**32

@@ -17,13 +17,9 @@ from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_tables import PASSED
-from tallystick.services.iso.store.search_tokens import (
-    SearchTokens,
-    compute_search_tokens,
-    compute_text_tokens,
-)
+from tallystick.services.iso.store.search_tokens import compute_search_tokens, compute_text_tokens
 from tallystick.services.iso.store.stored_messages import decrypt_messages
-from tallystick.services.iso.store.tables import MESSAGES, State
+from tallystick.services.iso.store.tables import MESSAGES, SearchTokens, State
 from tallystick.services.personal_data.record_kinds import SAMPLE_SIZE, After
 from tallystick.services.personal_data.vault import Vault
 

@@ -12,11 +12,12 @@ from sqlalchemy import Connection, Executable, bindparam, delete, exists, func, 
 from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.services.books.database.store import payment_traces
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.iso.store.interbank_store import State, decode_key
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.tables import MESSAGES, OUTBOX
-from tallystick.services.personal_data.person_keys import KEY_LIST, batched
+from tallystick.services.personal_data.person_keys import KEY_LIST
 
 Kind = Literal["out", "received", "booked", "offers"]
 """Responses, messages from other banks, notifications, and offers of instant payments with their

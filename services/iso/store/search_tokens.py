@@ -3,13 +3,12 @@
 They are columns of the message's own row, so erasing the message also removes them.
 """
 
-from typing import Final, NamedTuple
-
-from sqlalchemy import Column, LargeBinary
+from typing import Final
 
 from tallystick.network.iso20022.entry_details import Details, extract_details
 from tallystick.network.iso20022.messages import Message
 from tallystick.services.iso.messages.message_ids import is_payment_message
+from tallystick.services.iso.store.tables import SearchTokens
 from tallystick.services.personal_data.identifiers import fold_text
 from tallystick.services.personal_data.vault import Vault
 
@@ -18,22 +17,7 @@ _NOT_PROVIDED: Final = "NOTPROVIDED"
 """What ISO 20022 prescribes as the end-to-end id of a payment that has none."""
 
 
-class SearchTokens(NamedTuple):
-    """The token columns of a message. A token is empty if the message has no such text, and None
-    if the message has not been indexed yet.
-    """
-
-    end_to_end_token: bytes | None = None
-    reference_token: bytes | None = None
-    transaction_token: bytes | None = None
-
-
 NO_TOKENS: Final = SearchTokens(b"", b"", b"")
-
-
-def token_columns() -> list[Column[bytes]]:
-    """Define the columns of `SearchTokens` for a table of messages."""
-    return [Column(name, LargeBinary) for name in SearchTokens._fields]
 
 
 def compute_search_tokens(vault: Vault, message: Message | None) -> SearchTokens:

@@ -19,7 +19,8 @@ from tallystick.services.iso.messages.message_ids import (
     derive_message_key,
     is_payment_message,
 )
-from tallystick.services.iso.store.search_tokens import SearchTokens, compute_search_tokens
+from tallystick.services.iso.store.search_tokens import compute_search_tokens
+from tallystick.services.iso.store.tables import SearchTokens
 from tallystick.services.personal_data.vault import CorruptRecord, PersonId, Vault
 
 PURPOSE: Final = "iso message"

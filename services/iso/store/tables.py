@@ -4,11 +4,10 @@ Any change requires a migration in `services/books/database/store/migrations/ver
 """
 
 from enum import IntEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 from sqlalchemy import Boolean, Column, Index, Integer, LargeBinary, SmallInteger, String, Table
 
-from tallystick.services.iso.store.search_tokens import SearchTokens, token_columns
 from tallystick.services.personal_data.tables import NUMBER, STORE
 
 
@@ -23,6 +22,21 @@ class State(IntEnum):
     """The signed transaction is stored, so the payment may have settled."""
     ENDED = 3
     """The final response has been created."""
+
+
+class SearchTokens(NamedTuple):
+    """The token columns of a message. A token is empty if the message has no such text, and None
+    if the message has not been indexed yet.
+    """
+
+    end_to_end_token: bytes | None = None
+    reference_token: bytes | None = None
+    transaction_token: bytes | None = None
+
+
+def token_columns() -> list[Column[bytes]]:
+    """Define the columns of `SearchTokens` for a table of messages."""
+    return [Column(name, LargeBinary) for name in SearchTokens._fields]
 
 
 MESSAGES: Final = Table(

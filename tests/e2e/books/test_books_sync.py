@@ -19,8 +19,9 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.services.books.database.cursor import decode_position
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.database.view_models import MemberState
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder

@@ -28,7 +28,7 @@ from tallystick.network.proofs.state_records import (
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.api import signed_reads
-from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.config import load_config
 from tallystick.services.books.index.account_proofs import PROOF_INTERVAL_MS
 from tallystick.services.books.sync.node_client import NodeConnections

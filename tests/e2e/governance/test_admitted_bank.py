@@ -42,7 +42,7 @@ from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.server.auth.tokens import Scope
-from tallystick.services.books.app.processes import open_books
+from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.config import load_config as load_books_config
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.fraud.validator_access import ValidatorAccess

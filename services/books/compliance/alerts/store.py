@@ -21,9 +21,9 @@ from tallystick.services.books.database.store.customer_payments import (
     decrypt_customer_name,
     load_customer_payments,
 )
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.personal_data.identifiers import name_identifier
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 

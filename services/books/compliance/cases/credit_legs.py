@@ -21,7 +21,7 @@ from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.index.projection.decoded_transactions import ISSUE, SEIZE
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.books.queries.gaps import stop_before_gap
-from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
 
 PAGE_MAX: Final = 2_000

@@ -35,9 +35,9 @@ from tallystick.services.books.database.store.customer_payments import (
 )
 from tallystick.services.books.database.tables import id_suffixes
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.db.batches import batched
 from tallystick.services.db.session_monitor import is_earlier_release_connected
 from tallystick.services.personal_data.identifiers import ACCOUNT, NUMBER_MARK
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 _MESSAGES: Final = table("iso_messages", column("key"), column("due_ms"))

@@ -23,8 +23,8 @@ from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.queries.name_lookup import load_assets_by_code
 from tallystick.services.books.queries.periods import get_block_time_ms
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.authors import resolve_pseudonyms
-from tallystick.services.personal_data.person_keys import batched
 
 
 def build_hit_views(

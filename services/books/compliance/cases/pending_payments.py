@@ -20,9 +20,9 @@ from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
 from tallystick.services.books.database.cursor import decode_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
-from tallystick.services.books.index.projection.pauses import load_pauses
+from tallystick.services.books.queries.pauses import load_pauses
 from tallystick.services.books.queries.periods import get_block_time_ms
-from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.db.batches import batched
 
 CLEARED_MARGIN_MS: Final = 60_000
 """How long after a hit was cleared a payment may have begun and still been paused by it. This

@@ -27,9 +27,9 @@ from tallystick.services.books.database.store.access_log import (
     lock_access_log_head,
 )
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce, change_rows
 from tallystick.services.personal_data.identifiers import ledger_account_identifier
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
     Record,

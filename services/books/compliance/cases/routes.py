@@ -10,10 +10,11 @@ from aiohttp import hdrs, web
 from pydantic import Field, StrictInt
 
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.server.http.json_body import parse_json_body
 from tallystick.services.books.api.access_recorder import RECORDER
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer
 from tallystick.services.books.api.query_parameters import parse_account_param
-from tallystick.services.books.api.route_table import QUERY, BooksRouteTable, parse_json_body
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
     DECIMAL_PARAM,
     LOOKUP_REFUSALS,

@@ -43,10 +43,10 @@ from tallystick.services.books.database.store.access_log import lock_access_log_
 from tallystick.services.books.database.store.case_tables import CASE_EVENTS
 from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.database.visibility import Officer
-from tallystick.services.books.index.projection.controls import find_binding_orders_position
 from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
 from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.books.queries.payment_lookup import find_positions_by_id
+from tallystick.services.books.queries.protocol_upgrades import find_binding_orders_position
 from tallystick.services.books.queries.rejection_advice import format_money
 from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.personal_data.authors import pseudonymize_subject

@@ -17,8 +17,9 @@ from tallystick.services.books.database.cursor import (
     decode_position,
     first_block_position,
 )
+from tallystick.services.books.database.permanent_tables import ALARMS, INCOMING
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import ALARMS, INCOMING, id_suffixes
+from tallystick.services.books.database.tables import id_suffixes
 from tallystick.services.books.database.view_models import AsOf, Asset
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
 from tallystick.services.books.index.incoming_findings import (

@@ -34,6 +34,7 @@ from tallystick.network.wire.transactions.controls import LimitSet
 from tallystick.services.books.compliance.controls.basic_limit_replay import BasicLimitSimulation
 from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
 from tallystick.services.books.compliance.holds.queries import load_legs_at
+from tallystick.services.books.database.control_tables import decode_rows
 from tallystick.services.books.database.cursor import decode_position, first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.unknown_entries import (
@@ -42,14 +43,12 @@ from tallystick.services.books.database.unknown_entries import (
 )
 from tallystick.services.books.database.view_models import Asset, IndexedPayment
 from tallystick.services.books.database.visibility import ControlDetail, Viewer
-from tallystick.services.books.index.projection.controls import decode_rows
 from tallystick.services.books.index.projection.decoded_transactions import (
     INSTRUCTION,
     ISSUE,
     PAYMENT,
     TRANSFER,
 )
-from tallystick.services.books.index.projection.writer_cache import iter_lookup_batches
 from tallystick.services.books.queries.active_limits import get_current_limits, list_asset_codes
 from tallystick.services.books.queries.filter_sql import build_visibility_conditions
 from tallystick.services.books.queries.index_ranges import payment_index_range, settled_condition
@@ -63,6 +62,7 @@ from tallystick.services.books.queries.periods import find_height_at
 from tallystick.services.books.queries.reserved_funds import load_reserved_funds
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.queries.versions import in_force_condition, visible_banks_condition
+from tallystick.services.db.batches import batched
 
 DAYS_MAX: Final = 92
 REPLAYED_MAX: Final = 50_000
@@ -346,7 +346,7 @@ class _PastLedger:
             links, links.c.account == accounts_table.c.account
         )
         numbers = sorted({number for row in rows for number in (row.payer, row.payee)})
-        for batch_numbers in iter_lookup_batches(numbers):
+        for batch_numbers in batched(numbers):
             in_batch = accounts_table.c.number.in_(batch_numbers)
             batch = snapshot.connection.execute(query.where(in_batch)).all()
             customers = {account_row.customer for account_row in batch} - {None}

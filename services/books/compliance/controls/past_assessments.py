@@ -17,9 +17,9 @@ from tallystick.network.wire.transactions import NO_ACCOUNT
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessment
 from tallystick.services.books.database.cursor import first_block_position
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.index.projection.controls import find_binding_orders_position
 from tallystick.services.books.queries.active_limits import load_rule_changes
 from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.books.queries.protocol_upgrades import find_binding_orders_position
 
 FILTERED_PAYMENTS_MAX: Final = 500
 """Up to this many payments, the database selects their attestations from those of the period."""

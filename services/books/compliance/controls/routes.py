@@ -15,10 +15,11 @@ from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.transactions import Change, ChangePolicy
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import LimitRow, Period
+from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.parameters import parse_path_bytes
 from tallystick.services.books.api.dependencies import get_viewer, read_as_viewer, run_query
 from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
-from tallystick.services.books.api.route_table import QUERY, BooksRouteTable, parse_json_body
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
     ACCOUNT_REFUSALS,
     ASSET_PARAM,

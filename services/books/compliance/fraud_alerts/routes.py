@@ -12,10 +12,11 @@ from pydantic import StrictBool
 from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, read_as_viewer, run_query
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_search_query
-from tallystick.services.books.api.route_table import QUERY, BooksRouteTable, parse_json_body
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
     INSTITUTIONS,
     LIMIT_PARAM,

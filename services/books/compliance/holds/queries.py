@@ -29,6 +29,7 @@ from tallystick.services.books.database.cursor import (
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.shard_access import is_foreign_bank
 from tallystick.services.books.database.store.customer_payments import load_customer_payments
+from tallystick.services.books.database.tables import NO_ASSET
 from tallystick.services.books.database.view_models import (
     Asset,
     Case,
@@ -40,7 +41,6 @@ from tallystick.services.books.database.view_models import (
 )
 from tallystick.services.books.database.visibility import PaymentDetail, Viewer
 from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
-from tallystick.services.books.index.projection.writer_cache import NO_ASSET
 from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
 from tallystick.services.books.queries.customers import (
     END_MS,

@@ -39,9 +39,9 @@ from tallystick.services.books.database.store.access_log import (
     append_access_log_entry,
     lock_access_log_head,
 )
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce, change_rows
 from tallystick.services.personal_data.identifiers import fold_text, name_identifier
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import PersonId, Vault
 
 HitState = Literal["open", "cleared", "confirmed"]

@@ -15,8 +15,8 @@ from tallystick.services.books.compliance.screening.hits import (
 )
 from tallystick.services.books.compliance.screening.stopped_payments import FINAL_STATES
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, REQUESTS, STOPPED
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, change_rows
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
     Record,

@@ -23,8 +23,9 @@ from sqlalchemy import (
 
 from tallystick.services.books.compliance.screening.hits import RESCREEN_MESSAGES, ScreenedParty
 from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce, change_rows
-from tallystick.services.personal_data.person_keys import ID_BYTES, batched
+from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.tables import link_records, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault
 

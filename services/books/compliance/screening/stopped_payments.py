@@ -16,8 +16,8 @@ from sqlalchemy import ColumnElement, Connection, bindparam, insert, select, upd
 
 from tallystick.services.books.compliance.screening.hits import BlockedPayment, HitState
 from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce, change_rows
-from tallystick.services.personal_data.person_keys import batched
 
 PaymentState = Literal[
     "stopped", "ended", "held", "released", "returning", "return_due", "return_sent", "returned"

@@ -33,8 +33,9 @@ from tallystick.services.books.database.store.encryption import (
 )
 from tallystick.services.books.database.store.tables import APPROVALS
 from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce, change_rows
-from tallystick.services.personal_data.person_keys import KEY_LIST, batched
+from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.tables import link_records, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault
 

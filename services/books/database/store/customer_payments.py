@@ -27,7 +27,7 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.services.books.database.store.tables import STORE_METADATA
 from tallystick.services.books.database.tables import Number
-from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
 from tallystick.services.personal_data.vault import PersonId, Vault
 

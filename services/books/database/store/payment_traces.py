@@ -23,8 +23,8 @@ from tallystick.services.books.database.cursor import first_block_position, last
 from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store.tables import STORE_METADATA
 from tallystick.services.books.database.tables import Number
+from tallystick.services.db.batches import batched
 from tallystick.services.db.connections import Database
-from tallystick.services.personal_data.person_keys import batched
 
 OWN_HUB: Final = -1
 """The `sender` of a message from the bank's own payment hub."""

@@ -15,7 +15,7 @@ from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.tables import EPOCHS, RECORDS
+from tallystick.services.books.database.permanent_tables import EPOCHS, RECORDS
 from tallystick.services.books.index.block_store.stored_range import (
     StoredRange,
     decode_range,

@@ -28,7 +28,8 @@ from tallystick.network.wire.hashing import leaf_hashes
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.gap_tables import is_carried
-from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.database.permanent_tables import GENERATIONS
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import (
     load_stored_range,
     load_validator_set_changes,

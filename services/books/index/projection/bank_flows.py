@@ -15,14 +15,11 @@ from msgspec.structs import astuple
 from sqlalchemy import Connection, Select, Table, bindparam, insert, select
 
 from tallystick.services.books.database.shard import Shard
-from tallystick.services.books.database.tables import Tables
+from tallystick.services.books.database.tables import SETTLED, Tables
 from tallystick.services.books.index.projection.bulk_insert import build_row_update
 
-QUARTER_MS: Final = 900_000
 NO_BANK: Final = -1
 """The bank id used for a payer that does not exist."""
-SETTLED: Final = 0
-"""The `reason` value of settled payments."""
 
 INTRADAY_MS: Final = 23 * 3_600_000
 """A deadline is intraday if it is less than this long after the payment became due. The 24 hours

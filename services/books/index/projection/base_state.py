@@ -22,14 +22,14 @@ from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.transactions.codec import body_id, decode_canonical, kind_number
 from tallystick.services.books.database.cursor import LedgerPosition
 from tallystick.services.books.database.gap_tables import CARRIED_INDEX
-from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.database.permanent_tables import GENERATIONS
+from tallystick.services.books.database.tables import QUARTER_MS, define_generation_tables
 from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.address_index import (
     get_preferred_address,
     get_spender_addresses,
 )
 from tallystick.services.books.index.projection.announced_accounts import announce_accounts
-from tallystick.services.books.index.projection.bank_flows import QUARTER_MS
 from tallystick.services.books.index.projection.bank_holdings import add_holdings
 from tallystick.services.books.index.projection.base_controls import write_base_controls
 from tallystick.services.books.index.projection.block_writer import (
@@ -45,7 +45,8 @@ from tallystick.services.books.index.projection.pauses import get_payment_target
 from tallystick.services.books.index.projection.row_batch import LOW_BITS_MASK, RowBatch
 from tallystick.services.books.index.projection.table_generations import GenerationState
 from tallystick.services.books.index.projection.table_rows import AccountRow, AssetRow, EntryRow
-from tallystick.services.books.index.projection.writer_cache import WriterCache, iter_lookup_batches
+from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.db.batches import batched
 from tallystick.services.db.changes import Topic, announce
 
 _STATUSES: Final = {int(PendingState.QUEUED): Status.QUEUED}
@@ -83,7 +84,7 @@ class _BaseWriter:
         reserved = _sum_reservations(new_payments)
         # An older account comes first, so that it gets a key's Ethereum address.
         accounts = self._state.accounts
-        for ids in iter_lookup_batches(sorted(accounts, key=lambda id_: accounts[id_].serial)):
+        for ids in batched(sorted(accounts, key=lambda id_: accounts[id_].serial)):
             self._write_accounts(ids)
             self._write_balances(ids, reserved)
         for bank, serial_end in self._state.serial_ends.items():
@@ -134,7 +135,7 @@ class _BaseWriter:
         was_pending = set(connection.scalars(select(waits.digest).where(waits.ended.is_(None))))
         ended = was_pending - {payment.digest for payment in self._state.payments}
         queued = tables.queues.queued
-        for digests in iter_lookup_batches(sorted(ended)):
+        for digests in batched(sorted(ended)):
             connection.execute(delete(queued).where(queued.c.digest.in_(digests)))
             for table in (tables.waits, tables.pending.parties):
                 statement = update(table).where(table.c.digest.in_(digests))

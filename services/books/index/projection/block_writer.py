@@ -17,10 +17,10 @@ from sqlalchemy import Connection, select, update
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.bounds import LEGS_MAX
 from tallystick.network.wire.money import asset_decimals
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.tables import (
     CHUNK_ENTRIES,
     FORMAT,
-    GENERATIONS,
     Tables,
     define_generation_tables,
 )

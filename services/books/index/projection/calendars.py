@@ -10,7 +10,6 @@ from sqlalchemy import Connection, Table, delete, select
 from tallystick.common.errors import require_present
 from tallystick.network.proofs.business_calendar import (
     CALENDAR_RECORD,
-    NO_CALENDAR,
     CalendarRecord,
     apply_calendar_days,
     apply_day_extension,
@@ -29,6 +28,7 @@ from tallystick.services.books.index.projection.bulk_insert import (
     insert_row,
     insert_rows,
 )
+from tallystick.services.books.queries.business_dates import load_calendar
 
 
 class CalendarChange(NamedTuple):
@@ -37,20 +37,6 @@ class CalendarChange(NamedTuple):
     position: int
     time_ms: int
     transaction: SetCalendar | ExtendDay
-
-
-def load_calendar(
-    connection: Connection, tables: QueueTables, asset: str, position: int
-) -> CalendarRecord:
-    """Return an asset's calendar as the ledger had it after `position`, or `NO_CALENDAR`."""
-    versions = tables.calendars.c
-    record = connection.scalar(
-        select(versions.record)
-        .where(versions.asset == asset, versions.position <= position)
-        .order_by(versions.position.desc())
-        .limit(1)
-    )
-    return NO_CALENDAR if record is None else CALENDAR_RECORD.decode_trusted(record)
 
 
 def write_calendars(

@@ -16,7 +16,7 @@ from tallystick.services.books.database.cursor import last_block_position
 from tallystick.services.books.database.queue_tables import QueueTables
 from tallystick.services.books.database.tables import Tables
 from tallystick.services.books.index.projection.bulk_insert import insert_row
-from tallystick.services.books.index.projection.calendars import load_calendar
+from tallystick.services.books.queries.business_dates import load_calendar
 
 
 def extend_closing_days(

@@ -5,7 +5,6 @@ so each is applied in ledger order directly to the tables. `queries.control_warn
 """
 
 from collections.abc import Iterable, Iterator, Sequence
-from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from sqlalchemy import Column, Connection, select
@@ -33,24 +32,10 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     RawOutcome,
     TransactionWithOutcome,
 )
+from tallystick.services.books.queries.control_warnings import WarningKind
 
 _WATCHED_KINDS: Final = (Appoint, Change, ChangeBank, ChangePolicy, ExtendDay, ReplaceKeys, Seize)
 _APPROVING_ROLES: Final = (GOVERNOR, FREEZE_AUTHORITY)
-
-
-class WarningKind(StrEnum):
-    """The ways around a control that the books service reports."""
-
-    CUT_OFF = "cut-off"
-    """After the interbank cut-off, a bank funded one of its accounts, which paid another bank."""
-    NEW_APPROVER = "new-approver"
-    """An approver of a seizure or day extension was appointed or rekeyed in the 7 days before."""
-    JOINT_ACCOUNT = "joint-account"
-    """A root account replaced the keys of another account that needed several signatures."""
-    DUAL_APPROVAL = "dual-approval"
-    """A root account raised or removed a dual approval threshold."""
-    VALIDATOR_KEY = "validator-key"
-    """A validator set change was rejected because one of its keys was already used."""
 
 
 class AuthorityEvent(NamedTuple):

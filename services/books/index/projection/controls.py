@@ -5,8 +5,8 @@ announces the restriction that a screening hit creates. It is derived from the p
 or from its pause, with the ledger's own functions.
 """
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 import msgspec
 from sqlalchemy import ColumnElement, Connection, Table, delete, func, insert, or_, select, update
@@ -43,7 +43,8 @@ from tallystick.network.wire.transactions import (
     UnlinkCustomer,
 )
 from tallystick.network.wire.transactions.codec import kind_number
-from tallystick.network.wire.transactions.controls import NOT_ASSESSED, LimitRow
+from tallystick.network.wire.transactions.controls import NOT_ASSESSED
+from tallystick.services.books.database.control_tables import NO_ROWS, decode_rows
 from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.services.books.database.tables import Tables, id_suffixes
 from tallystick.services.books.index.projection.bulk_insert import (
@@ -53,10 +54,6 @@ from tallystick.services.books.index.projection.bulk_insert import (
     insert_rows,
 )
 from tallystick.services.books.index.projection.decoded_transactions import RawFinding
-
-decode_rows: Final = msgspec.msgpack.Decoder(tuple[LimitRow, ...]).decode
-"""Decodes the columns `limit_rows` and `rows_before`."""
-NO_ROWS: Final = msgspec.msgpack.encode(())
 
 
 class ScreeningHit(NamedTuple):
@@ -109,22 +106,6 @@ def build_attestation_rows(table: Table, position: int, attest: Attest) -> list[
             monitoring_hold=assessment.monitoring_hold,
         )
     ]
-
-
-def find_binding_orders_position(connection: Connection, tables: Tables) -> int | None:
-    """Return the position after which `Level.binding_orders` applies, if it has been reached."""
-    return find_upgrade_position(connection, tables, lambda level: level.binding_orders)
-
-
-def find_upgrade_position(
-    connection: Connection, tables: Tables, has_feature: Callable[[Level], bool]
-) -> int | None:
-    """Return the position of the first upgrade to a level with a feature, if there has been one."""
-    upgrades = tables.controls.upgrades.c
-    levels = [level.number for level in LEVELS.values() if has_feature(level)]
-    query = select(func.min(upgrades.position)).where(upgrades.level.in_(levels))
-    position: int | None = connection.scalar(query)
-    return position
 
 
 def write_controls(connection: Connection, tables: Tables, events: Sequence[ControlEvent]) -> None:

@@ -44,11 +44,10 @@ from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
 from tallystick.services.books.database.cursor import INDEX_BITS, INDEX_MAX
 from tallystick.services.books.database.markers import is_marker_row
-from tallystick.services.books.database.tables import id_suffixes
+from tallystick.services.books.database.tables import NO_ASSET, QUARTER_MS, id_suffixes
 from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.bank_changes import get_root_account
 from tallystick.services.books.index.projection.bank_flows import (
-    QUARTER_MS,
     Move,
     NettingPass,
     has_intraday_deadline,
@@ -72,7 +71,7 @@ from tallystick.services.books.index.projection.decoded_transactions import (
 from tallystick.services.books.index.projection.pauses import get_action_target, get_payment_target
 from tallystick.services.books.index.projection.row_batch import RowBatch, append_entry
 from tallystick.services.books.index.projection.table_rows import PaymentRow
-from tallystick.services.books.index.projection.writer_cache import NO_ASSET, WriterCache
+from tallystick.services.books.index.projection.writer_cache import WriterCache
 
 _SETTLED: Final = int(Status.SETTLED)
 

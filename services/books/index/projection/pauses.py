@@ -5,16 +5,16 @@ so, because the payer reads it. The pause is therefore derived from the findings
 from the bank's pause actions.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
-from sqlalchemy import Connection, delete, select
+from sqlalchemy import Connection, delete
 
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, Instruction
 from tallystick.services.books.database.tables import Tables
 from tallystick.services.books.index.projection.bulk_insert import insert_rows
-from tallystick.services.books.index.projection.writer_cache import iter_lookup_batches
+from tallystick.services.db.batches import batched
 
 
 def get_payment_target(payment: Any, digest: bytes) -> bytes:
@@ -28,21 +28,9 @@ def get_action_target(action: Attest) -> bytes:
     return payer + action.basis
 
 
-def load_pauses(
-    connection: Connection, tables: Tables, targets: Iterable[bytes]
-) -> dict[bytes, bool]:
-    """Return True for each of these payments that is paused, and omit the others."""
-    column = tables.pending.pauses.c.target
-    return {
-        target: True
-        for batch in iter_lookup_batches(list(targets))
-        for target in connection.scalars(select(column).where(column.in_(batch)))
-    }
-
-
 def write_pauses(connection: Connection, tables: Tables, pauses: Mapping[bytes, bool]) -> None:
     """Store whether each of these payments is paused now."""
     table = tables.pending.pauses
-    for batch in iter_lookup_batches(list(pauses)):
+    for batch in batched(list(pauses)):
         connection.execute(delete(table).where(table.c.target.in_(batch)))
     insert_rows(connection, table, [(target,) for target, is_paused in pauses.items() if is_paused])

@@ -17,7 +17,7 @@ from tallystick.services.books.database.cursor import INDEX_BITS
 from tallystick.services.books.database.tables import Number, Tables
 from tallystick.services.books.index.projection.bulk_insert import Row, insert_rows, insert_structs
 from tallystick.services.books.index.projection.pauses import write_pauses
-from tallystick.services.books.index.projection.writer_cache import iter_lookup_batches
+from tallystick.services.db.batches import batched
 
 
 class PartyRow(Struct, gc=False):
@@ -97,7 +97,7 @@ def load_pending_payments(
     bodies = tables.pending.bodies
     return {
         digest: decode_canonical(body)
-        for batch in iter_lookup_batches(digests)
+        for batch in batched(digests)
         for digest, body in connection.execute(select(bodies).where(bodies.c.digest.in_(batch)))
     }
 
@@ -113,7 +113,7 @@ def load_start_times(
     query = select(waits.digest, select(blocks.time_ms).where(matches_block).scalar_subquery())
     return {
         digest: time_ms
-        for batch in iter_lookup_batches(digests)
+        for batch in batched(digests)
         for digest, time_ms in connection.execute(query.where(waits.digest.in_(batch)))
     }
 
@@ -123,7 +123,7 @@ def write_pending_rows(connection: Connection, tables: Tables, rows: PendingRows
     accounts = tables.accounts.c
     bank_by_account = dict[bytes, int]()
     party_accounts = {party.account for party in rows.parties}
-    for batch in iter_lookup_batches(sorted(party_accounts)):
+    for batch in batched(sorted(party_accounts)):
         query = select(accounts.account, accounts.participant).where(accounts.account.in_(batch))
         bank_by_account.update(connection.execute(query).all())
     for party in rows.parties:

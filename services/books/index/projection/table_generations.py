@@ -16,14 +16,9 @@ from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.storage.memory_store import MemoryStore
 from tallystick.services.books.database.gap_tables import BASE_STATES
 from tallystick.services.books.database.network_check import check_network
+from tallystick.services.books.database.permanent_tables import GENERATIONS, PERMANENT_METADATA
 from tallystick.services.books.database.sql_views import create_views, grant_analyst_access
-from tallystick.services.books.database.tables import (
-    FORMAT,
-    GENERATIONS,
-    PERMANENT_METADATA,
-    Tables,
-    define_generation_tables,
-)
+from tallystick.services.books.database.tables import FORMAT, Tables, define_generation_tables
 from tallystick.services.books.index.projection.address_index import (
     assign_addresses,
     get_preferred_address,

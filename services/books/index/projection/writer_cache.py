@@ -3,23 +3,19 @@
 It avoids most reads between blocks. Its size is limited, and evicted values are read again.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sqlalchemy import Connection, Integer, column, func, select, values
 
 from tallystick.services.books.database.shard import Shard, load_shard
 from tallystick.services.books.database.tables import Tables
 from tallystick.services.books.index.projection.bank_holdings import read_latest_holdings
+from tallystick.services.db.batches import batched
 
 CACHED_MAX: Final = 100_000
 """Maximum number of cached accounts (19 MB) and of cached latest entries (31 MB)."""
-T = TypeVar("T")
-
-LOOKUP_BATCH: Final = 500
-NO_ASSET: Final = 0
-"""The asset number used in `entries` for all invalid asset codes."""
 
 
 RunningTotals = tuple[int, int, int]
@@ -102,7 +98,7 @@ class WriterCache:
             self.accounts.clear()
         columns = self.tables.accounts.c
         missing_ids = [account_id for account_id in account_ids if account_id not in self.accounts]
-        for batch in iter_lookup_batches(missing_ids):
+        for batch in batched(missing_ids):
             query = select(columns.account, columns.number, columns.participant)
             for account, number, participant in connection.execute(
                 query.where(columns.account.in_(batch))
@@ -117,7 +113,7 @@ class WriterCache:
             self.codes = dict(self.existing_assets)
         columns = self.tables.assets.c
         missing_codes = [code for code in asset_codes if code not in self.codes]
-        for batch in iter_lookup_batches(missing_codes):
+        for batch in batched(missing_codes):
             query = select(columns.code, columns.number).where(columns.code.in_(batch))
             for code, number in connection.execute(query):
                 self.codes[code] = number
@@ -127,7 +123,7 @@ class WriterCache:
         if len(self.running_totals) > CACHED_MAX:
             self.running_totals.clear()
         missing_pairs = [pair for pair in pairs if pair not in self.running_totals]
-        for batch in iter_lookup_batches(missing_pairs):
+        for batch in batched(missing_pairs):
             rows = connection.execute(_select_last_entries(self.tables, batch))
             for account, asset, number, balance_minor, outflow_low, outflow_high in rows:
                 if number is None:
@@ -158,9 +154,3 @@ def _select_last_entries(tables: Tables, pairs: Sequence[tuple[int, int]]) -> An
 
     names = "number", "balance_minor", "out_minor", "out_turns"
     return select(requested.c.account, requested.c.asset, *map(select_last_value, names))
-
-
-def iter_lookup_batches(values: Sequence[T]) -> Iterator[Sequence[T]]:
-    """Split values into groups that one query can look up."""
-    for start in range(0, len(values), LOOKUP_BATCH):
-        yield values[start : start + LOOKUP_BATCH]

@@ -49,8 +49,8 @@ from tallystick.services.books.queries.name_lookup import (
     lookup_account_bank,
     require_readable_account,
 )
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.authors import pseudonymize_subject
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approval_terms import Approvable, read_paid_request
 from tallystick.wallet.core.payee_credential import PayeeCredential

@@ -6,10 +6,11 @@ from aiohttp import web
 from pydantic import Field
 
 from tallystick.network.wire.errors import bad_field_error
+from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.query_parameters import parse_int_param
-from tallystick.services.books.api.route_table import QUERY, BooksRouteTable, parse_json_body
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, LOOKUP_REFUSALS
 from tallystick.services.books.api.schemas import Model
 from tallystick.services.books.api.serializers import serialize_as_of

@@ -46,9 +46,9 @@ from tallystick.services.books.payments.approvals.queries import (
     find_id_uses,
     get_batch,
 )
-from tallystick.services.books.payments.duplicate_check import find_payment_by_key
 from tallystick.services.books.queries.gaps import require_unused_id
-from tallystick.services.personal_data.person_keys import batched
+from tallystick.services.books.queries.payments import find_payment_by_key
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.vault import Vault
 from tallystick.wallet.core.approval_terms import BATCH_MAX
 from tallystick.wallet.core.reformatted_ids import iter_former_references

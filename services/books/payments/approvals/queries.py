@@ -33,11 +33,11 @@ from tallystick.services.books.database.tables import id_suffix
 from tallystick.services.books.database.view_models import AsOf, IndexedPayment
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index.projection.decoded_transactions import SEIZE
-from tallystick.services.books.payments.duplicate_check import find_payment_by_key
 from tallystick.services.books.queries.gaps import list_blocking_gaps
 from tallystick.services.books.queries.name_lookup import lookup_account_number
+from tallystick.services.books.queries.payments import find_payment_by_key
+from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.authors import resolve_pseudonyms
-from tallystick.services.personal_data.person_keys import batched
 from tallystick.services.personal_data.vault import Vault
 
 PAGE_SIZE: Final = 25

@@ -14,6 +14,7 @@ from tallystick.network.wire.errors import Refused, bad_field_error, bad_request
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.server.auth.tokens import Scope
+from tallystick.server.http.json_body import parse_json_body
 from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.query_parameters import (
@@ -21,7 +22,7 @@ from tallystick.services.books.api.query_parameters import (
     parse_digest_param,
     parse_int_param,
 )
-from tallystick.services.books.api.route_table import QUERY, BooksRouteTable, parse_json_body
+from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
     ACCOUNT_REFUSALS,
     LOOKUP_REFUSALS,

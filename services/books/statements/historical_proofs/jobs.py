@@ -12,13 +12,9 @@ from typing import Any, Final
 
 import structlog
 from sqlalchemy import (
-    Column,
     ColumnElement,
     Connection,
-    LargeBinary,
     Row,
-    String,
-    Table,
     delete,
     insert,
     select,
@@ -29,7 +25,7 @@ from tallystick.common.child_processes import tallystick_command
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.tables import PERMANENT_METADATA, Number
+from tallystick.services.books.database.permanent_tables import PROOF_JOBS
 from tallystick.services.books.index.block_store.block_ranges import is_following_feed
 from tallystick.services.db.connections import Database
 
@@ -42,20 +38,6 @@ NOT_ON_FEED_MESSAGE: Final = (
     "Otherwise, only later periods can be proven"
 )
 
-PROOF_JOBS: Final = Table(
-    "proof_wishes",
-    PERMANENT_METADATA,
-    Column("account", LargeBinary, primary_key=True),
-    Column("first", Number, primary_key=True, autoincrement=False),
-    Column("last", Number, primary_key=True, autoincrement=False),
-    Column("reached", Number, nullable=False),
-    Column("why", String(512)),
-)
-"""One job per account and block range (`first` to `last`).
-
-`reached` is the replay's progress, and the job is complete when it equals `last`. `why` is the
-error message of a failed job.
-"""
 POLL_INTERVAL_S: Final = 3.0
 """Polling interval for pending jobs."""
 RETRY_S: Final = 60.0

@@ -33,7 +33,8 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.store_factory import create_scratch_store
-from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.database.permanent_tables import GENERATIONS
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.index.account_proofs import store_proof
 from tallystick.services.books.index.block_store.block_ranges import (
     load_full_range,

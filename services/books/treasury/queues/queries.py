@@ -25,7 +25,6 @@ from tallystick.services.books.database.read_snapshot import ReadSnapshot
 from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.database.view_models import Asset, Party
 from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.projection.pauses import load_pauses
 from tallystick.services.books.queries.bank_history import load_bank_history
 from tallystick.services.books.queries.business_dates import load_current_calendar
 from tallystick.services.books.queries.message_details import payment_key, read_messages
@@ -35,6 +34,7 @@ from tallystick.services.books.queries.name_lookup import (
     lookup_account_number,
     lookup_asset_number,
 )
+from tallystick.services.books.queries.pauses import load_pauses
 from tallystick.services.books.queries.running_totals import fetch_running_totals
 from tallystick.services.books.queries.versions import in_force_condition
 

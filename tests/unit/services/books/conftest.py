@@ -1,4 +1,4 @@
-"""Empty SQLite and PostgreSQL databases for the books service's tests."""
+"""Empty and populated SQLite and PostgreSQL databases for the services' tests."""
 
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -9,8 +9,9 @@ from tallystick.services.db.connections import Database, open_database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.keys import create_vault
 from tests.books.postgres import server, url
+from tests.unit.services.books.queries.conftest import ask, populated_books
 
-__all__ = ["database", "server", "url"]
+__all__ = ["ask", "database", "populated_books", "server", "url"]
 
 
 @pytest.fixture

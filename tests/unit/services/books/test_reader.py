@@ -7,7 +7,7 @@ import pytest
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.app.reader import retry_until_success
+from tallystick.services.books.app.retries import retry_until_success
 from tallystick.services.books.database.network_check import WrongNetwork
 
 

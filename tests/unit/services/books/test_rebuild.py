@@ -10,8 +10,9 @@ from sqlalchemy import Connection, inspect, select, update
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.tables import FORMAT, GENERATIONS
+from tallystick.services.books.database.tables import FORMAT
 from tallystick.services.books.index import rebuild as rebuilding
 from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.certified_block import VerifiedRange

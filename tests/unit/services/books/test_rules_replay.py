@@ -19,8 +19,8 @@ from tallystick.contracts.aml.what_if import Verdict
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
+from tallystick.services.books.database.permanent_tables import GENERATIONS
 from tallystick.services.books.database.store import payment_references
-from tallystick.services.books.database.tables import GENERATIONS
 from tallystick.services.db.connections import Database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import (

@@ -9,6 +9,7 @@ from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.books.database.permanent_tables import ACCOUNT_PROOFS
 from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index import account_proofs
@@ -125,7 +126,7 @@ async def test_proof_gap_during_which_the_account_paid_is_reported(database: Dat
 
     def delete_proofs(connection: Connection) -> None:
         heights = [record.block.header.height for record in get_fixture().records[1:4]]
-        table = account_proofs.ACCOUNT_PROOFS
+        table = ACCOUNT_PROOFS
         connection.execute(table.delete().where(table.c.height.in_(heights)))
 
     await database.write(delete_proofs)

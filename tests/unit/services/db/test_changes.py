@@ -16,8 +16,8 @@ from tallystick.services.books.compliance.screening.requests import (
     add_requests,
     mark_screened,
 )
+from tallystick.services.books.database.permanent_tables import PERMANENT_METADATA
 from tallystick.services.books.database.store.migration_runner import migrate
-from tallystick.services.books.database.tables import PERMANENT_METADATA
 from tallystick.services.db import changes, leases, session_monitor
 from tallystick.services.db.changes import Topic, announce
 from tallystick.services.db.connections import open_database

@@ -12,7 +12,8 @@ from sqlalchemy import Connection, select
 from localnet.waiting import wait_until_async
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.node.core.replica import Replica
-from tallystick.services.books.database.tables import GENERATIONS, define_generation_tables
+from tallystick.services.books.database.permanent_tables import GENERATIONS
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind

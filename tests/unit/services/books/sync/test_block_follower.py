@@ -11,7 +11,7 @@ from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.sync import block_ranges
-from tallystick.services.books.database.tables import RECORDS
+from tallystick.services.books.database.permanent_tables import RECORDS
 from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
 from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync import node_selection

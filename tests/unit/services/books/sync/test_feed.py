@@ -26,12 +26,8 @@ from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.sync import feed_builder
 from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.tables import (
-    FEED_EVIDENCE,
-    GENERATIONS,
-    INCOMING,
-    define_generation_tables,
-)
+from tallystick.services.books.database.permanent_tables import FEED_EVIDENCE, GENERATIONS, INCOMING
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.index.block_store.block_ranges import load_stored_range
 from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.index.incoming_findings import find_findings_complete_height

@@ -6,7 +6,8 @@ from dataclasses import dataclass, field
 
 from sqlalchemy import Connection, select, update
 
-from tallystick.services.books.database.tables import ALARMS, define_generation_tables
+from tallystick.services.books.database.permanent_tables import ALARMS
+from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.node_client import ProvenBalances
 from tallystick.services.books.sync.reconciliation import ACCOUNTS_PER_ROUND, BalanceReconciler

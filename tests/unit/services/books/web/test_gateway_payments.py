@@ -28,8 +28,7 @@ from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
 from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_index import MessageIndexer, has_stale_tokens
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
-from tallystick.services.iso.store.search_tokens import SearchTokens
-from tallystick.services.iso.store.tables import MESSAGES
+from tallystick.services.iso.store.tables import MESSAGES, SearchTokens
 from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.record_kinds import DataSubject
