@@ -110,7 +110,7 @@ E2E_STAGES = {
 }
 UNIT_STAGES = {
     "pages": ("tests/unit/services/books/web",),
-    "books": ("tests/unit/services/books",),
+    "books": tuple(f"tests/unit/services/{name}" for name in ("books", "compliance", "database")),
     "other-services": ("tests/unit/services",),
     "wallet": ("tests/unit/wallet", "tests/unit/public_api"),
     "node": ("tests/unit/node", "tests/shell", "tests/security"),

@@ -14,7 +14,7 @@ from jinja2 import Environment
 from sqlalchemy import ClauseElement, TextClause
 from sqlalchemy.util import LRUCache
 
-from tallystick.services.books.database.store.migration_runner import MIGRATIONS
+from tallystick.services.database.migration_runner import MIGRATIONS
 
 STATEMENTS_MAX = 3_000
 

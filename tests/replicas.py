@@ -14,7 +14,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.deploy.local_network.network_runner import NetworkRunner
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.services.books.api.bounds import READY_LAG_MS
-from tallystick.services.books.database.tables import GENERATIONS
+from tallystick.services.database.tables.permanent import GENERATIONS
 
 _BOOKS_HEIGHT = select(GENERATIONS.c.height).where(GENERATIONS.c.state == "current")
 

@@ -12,8 +12,8 @@ from tallystick.cli.operator_support.output import fail, print_result
 from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.deploy.bank.layout import BankFolder, locate_bank_file
 from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
-from tallystick.services.books.config import load_config
 from tallystick.services.personal_data.key_location import key_database_url
+from tallystick.services.runtime.books_config import load_config
 
 
 def move_database(

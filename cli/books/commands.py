@@ -34,11 +34,11 @@ from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.manifest import read_manifest
 from tallystick.services.books.backup.reporting import report_backup
 from tallystick.services.books.backup.stores import open_backup_store
-from tallystick.services.books.config import UNLISTED_BOOKS, database_url, load_config
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.shard import resolve_configured_shard
-from tallystick.services.db.leases import create_lease_table
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.shard import resolve_configured_shard
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import UNLISTED_BOOKS, database_url, load_config
+from tallystick.services.sql.leases import create_lease_table
 from tallystick.wallet.transport.network_file import NetworkFile
 
 _ERASURE_LOGS_LOST = (
@@ -115,8 +115,8 @@ def migrate(config: BooksConfigFile, as_json: Json = False) -> None:
 
     The previous release's services may keep running, unless the upgrade guide says otherwise.
     """
-    from tallystick.services.books.app.reader import open_books_reader
     from tallystick.services.books.backup.key_reconciliation import prepare_databases
+    from tallystick.services.runtime.books_database import open_books_reader
 
     async def apply_migrations() -> None:
         settings = load_config(config)

@@ -28,8 +28,8 @@ from tallystick.services.books.compliance.cases.export_verification import (
 from tallystick.wallet.transport.network_file import load_genesis
 
 if TYPE_CHECKING:
-    from tallystick.services.books.config import BooksConfig
-    from tallystick.services.books.database.read_snapshot import Books
+    from tallystick.services.database.read_snapshot import Books
+    from tallystick.services.runtime.books_config import BooksConfig
 
 cases_app = top_level_group("cases")
 
@@ -86,11 +86,11 @@ def access_log(
 ) -> None:
     """Show the newest entries of an access log. Requires access to the books database."""
     BOOKS.require()
-    from tallystick.services.books.compliance.cases.access_log_queries import (
+    from tallystick.services.compliance.cases.access_log_queries import (
         AccessQuery,
         list_access_entries,
     )
-    from tallystick.services.books.database.store.access_log import (
+    from tallystick.services.database.store.access_log import (
         OPERATOR_AUTHOR,
         Access,
         append_access_log_entry,
@@ -132,7 +132,7 @@ def verify_access_log(
     older backup.
     """
     BOOKS.require()
-    from tallystick.services.books.compliance.cases.access_log_queries import (
+    from tallystick.services.compliance.cases.access_log_queries import (
         verify_access_log_chain,
     )
 
@@ -150,8 +150,8 @@ def verify_access_log(
 
 
 def _resolve_institution(banks: Banks, text: str) -> int:
-    from tallystick.services.books.database.store.case_tables import OPERATOR
-    from tallystick.services.books.database.store.fraud_tables import SUPERVISOR
+    from tallystick.services.database.tables.cases import OPERATOR
+    from tallystick.services.database.tables.fraud import SUPERVISOR
 
     ids_by_name: dict[str, int] = {bank.name.casefold(): bank.id for bank in banks}
     ids_by_name |= {str(bank.id): bank.id for bank in banks}

@@ -351,7 +351,7 @@ def _report(message: str) -> None:
 def _print_launch_result(
     party: "PartyFolder", level: int | None, as_json: bool, *, start_only: bool = False
 ) -> None:
-    from tallystick.services.books.config import UNLISTED_BOOKS
+    from tallystick.services.runtime.books_config import UNLISTED_BOOKS
 
     configs = {"node": party.node_config, "books": party.path / "books" / "books.toml"}
     paths = {name: str(path) if path.exists() else None for name, path in configs.items()}

@@ -1,7 +1,7 @@
 """Formats the amounts that hits have blocked, with the commands that release or seize them."""
 
 from tallystick.network.wire.money import format_amount
-from tallystick.services.books.compliance.cases.blocked_amount_queries import BlockedAmount
+from tallystick.services.compliance.cases.blocked_amount_queries import BlockedAmount
 
 
 def format_next_steps(blocked: BlockedAmount) -> list[str]:

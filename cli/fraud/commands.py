@@ -21,12 +21,12 @@ from tallystick.deploy.compliance.fraud_folder import (
     format_config_option,
     share_directories,
 )
-from tallystick.services.books.compliance.fraud_alerts.queries import (
+from tallystick.services.compliance.fraud_alerts.queries import (
     UNRESPONSIVE_AFTER_MS,
     read_last_health_report,
 )
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.store.fraud_tables import Health
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.tables.fraud import Health
 from tallystick.services.fraud.config import (
     FraudConfig,
     load_config,

@@ -19,19 +19,19 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, format_error
 from tallystick.deploy.compliance.fraud_folder import DEFAULT_CONFIG, read_opened_accounts
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.cases.blocked_amount_queries import (
+from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_blocked_amounts,
 )
-from tallystick.services.books.compliance.cases.customer_freezes import (
+from tallystick.services.compliance.cases.customer_freezes import (
     freeze_customer,
     read_freeze_state,
 )
-from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
-from tallystick.services.books.compliance.screening.lists import ListVersion, list_versions
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.access_log import OPERATOR_AUTHOR
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.compliance.screening.hits import set_dual_approval_to_clear
+from tallystick.services.compliance.screening.lists import ListVersion, list_versions
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.store.access_log import OPERATOR_AUTHOR
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.config import FraudConfig, load_config, query_books
 from tallystick.services.fraud.screening.bank_parties import count_unnamed_accounts
 from tallystick.services.fraud.screening.coverage import describe_coverage_gaps
@@ -372,7 +372,7 @@ def reopen(bank: Bank, config: Config = DEFAULT_CONFIG, as_json: Json = False) -
 
     No payment of any bank in this database is clear until its lists are imported again.
     """
-    from tallystick.services.books.compliance.restores.reopening import reopen_decisions
+    from tallystick.services.compliance.restores.reopening import reopen_decisions
     from tallystick.services.fraud.screening.composition import open_screener
 
     async def store_restore(books: Books, _: int, settings: FraudConfig) -> None:

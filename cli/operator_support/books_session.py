@@ -9,9 +9,9 @@ from tallystick.services.personal_data.erasure_certificate import read
 from tallystick.wallet.transport.network_file import NetworkFile
 
 if TYPE_CHECKING:
-    from tallystick.services.books.config import BooksConfig
-    from tallystick.services.books.database.read_snapshot import Books
+    from tallystick.services.database.read_snapshot import Books
     from tallystick.services.personal_data.vault import PersonId
+    from tallystick.services.runtime.books_config import BooksConfig
 
 T = TypeVar("T")
 
@@ -25,12 +25,12 @@ def run_with_books(config: Path, operation: "Callable[[Books, BooksConfig], Awai
     from sqlalchemy import inspect
 
     from tallystick.services.books.backup.key_reconciliation import prepare_databases
-    from tallystick.services.books.config import database_url, load_config
-    from tallystick.services.books.database.permanent_tables import GENERATIONS
-    from tallystick.services.books.database.read_snapshot import Books
-    from tallystick.services.books.database.store.migration_runner import check_migration_allowed
-    from tallystick.services.db.connections import NOT_INITIALIZED, open_database
+    from tallystick.services.database.migration_runner import check_migration_allowed
+    from tallystick.services.database.read_snapshot import Books
+    from tallystick.services.database.tables.permanent import GENERATIONS
     from tallystick.services.personal_data.vault import open_vault
+    from tallystick.services.runtime.books_config import database_url, load_config
+    from tallystick.services.sql.connections import NOT_INITIALIZED, open_database
 
     async def run() -> T:
         settings = load_config(config)

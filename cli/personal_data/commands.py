@@ -32,16 +32,16 @@ from tallystick.common.atomic_files import check_writable, write_output
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.access_log import (
+from tallystick.services.books.people import erasure, person_separation
+from tallystick.services.books.people.erasure import fetch_all_payments, load_subject_data
+from tallystick.services.books.people.person_separation import separate_corrected_people
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.store.access_log import (
     OPERATOR_AUTHOR,
     Access,
     append_access_log_entry,
 )
-from tallystick.services.books.database.store.case_tables import OPERATOR
-from tallystick.services.books.people import erasure, person_separation
-from tallystick.services.books.people.erasure import fetch_all_payments, load_subject_data
-from tallystick.services.books.people.person_separation import separate_corrected_people
+from tallystick.services.database.tables.cases import OPERATOR
 from tallystick.services.personal_data.erasure_certificate import (
     ErasureStatement,
     sign_erasure_certificate,
@@ -50,7 +50,7 @@ from tallystick.services.personal_data.identifiers import NAME, fold_text, ident
 from tallystick.services.personal_data.vault import PersonId
 
 if TYPE_CHECKING:
-    from tallystick.services.books.config import BooksConfig
+    from tallystick.services.runtime.books_config import BooksConfig
 
 people_app = top_level_group("personal-data")
 

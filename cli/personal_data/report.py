@@ -5,9 +5,9 @@ from datetime import UTC, date, datetime
 from typing import Any, Final
 
 from tallystick.network.proofs.payment_details import uetr_from_id
-from tallystick.services.books.database.view_models import Line
 from tallystick.services.books.people.erasure import SubjectData
-from tallystick.services.books.queries.rejection_advice import format_money
+from tallystick.services.database.queries.rejection_advice import format_money
+from tallystick.services.database.view_models import Line
 from tallystick.services.personal_data.record_kinds import retention_end_date
 
 NOT_ERASABLE: Final = (

@@ -10,14 +10,14 @@ from sqlalchemy import select
 from tallystick.cli.rules.history_sources import PaymentKey, ReplayHistory
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.governance_records import Limit
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store import payment_references as references
-from tallystick.services.books.index.block_store.block_ranges import (
+from tallystick.services.database.blocks.block_ranges import (
     NO_FULL_BLOCKS_MESSAGE,
     load_blocks_from,
 )
-from tallystick.services.books.index.certified_block import Block
-from tallystick.services.books.queries.active_limits import get_limits_on_any_schema
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.queries.active_limits import get_limits_on_any_schema
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store import payment_references as references
 
 
 class BooksHistory(ReplayHistory):

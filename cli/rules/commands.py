@@ -23,7 +23,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.admissions import list_known_banks
 from tallystick.network.wire.errors import Refused
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.services.books.config import load_config
+from tallystick.services.runtime.books_config import load_config
 from tallystick.wallet.core.change_description import GovernanceState
 from tallystick.wallet.core.change_file import FILE_BYTES_MAX, Entry, read_entries
 from tallystick.wallet.core.change_plan import ChangePlanner
@@ -32,7 +32,7 @@ from tallystick.wallet.errors import NotSent
 from tallystick.wallet.transport.network_file import NetworkFile
 
 if TYPE_CHECKING:
-    from tallystick.services.books.database.read_snapshot import ReadSnapshot
+    from tallystick.services.database.read_snapshot import ReadSnapshot
 
 T = TypeVar("T")
 
@@ -163,9 +163,9 @@ def _run_on_books(config: Path, callback: Callable[[Any, Any], T], *, any_format
     if not BOOKS.is_installed():
         raise OperationalError(BOOKS.install_hint())
     from tallystick.cli.rules.books_history import BooksHistory
-    from tallystick.services.books.app.reader import open_books
-    from tallystick.services.books.database.read_snapshot import Books
+    from tallystick.services.database.read_snapshot import Books
     from tallystick.services.personal_data.vault import open_vault
+    from tallystick.services.runtime.books_database import open_books
 
     async def run_query() -> T:
         settings = load_config(config)

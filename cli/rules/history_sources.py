@@ -15,7 +15,7 @@ from tallystick.network.proofs.governance_records import (
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.ids import Link
 from tallystick.node.core.ledger.ledger import Ledger
-from tallystick.services.books.index.certified_block import Block
+from tallystick.services.database.blocks.certified_block import Block
 
 PaymentKey = tuple[bytes, bytes]
 """A payment's account and id."""

@@ -17,8 +17,8 @@ from tallystick.network.proofs.receipts import INTERIM_STATUSES
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
-from tallystick.services.books.index.certified_block import Block
-from tallystick.services.books.index.projection.decoded_transactions import (
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.blocks.decoded_transactions import (
     INSTRUCTION,
     PAYMENT,
     TRANSFER,

@@ -18,14 +18,14 @@ from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import ParticipantId, PaymentId
 from tallystick.network.wire.transactions import NO_ACCOUNT, ChangePolicy
-from tallystick.services.books.compliance.controls.limit_replay import (
+from tallystick.services.compliance.limits.limit_replay import (
     Replay,
     iter_current_limit_sets,
     replay_change,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.name_lookup import lookup_account_bank
+from tallystick.services.database.queries.name_lookup import lookup_account_bank
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.change_description import (
     GovernanceState,
     NameFormatter,

@@ -108,7 +108,7 @@ def install_books(
     root.
     """
     from tallystick.deploy.systemd.service_requirements import build_books_service
-    from tallystick.services.books.config import load_config
+    from tallystick.services.runtime.books_config import load_config
 
     require_root(only_print)
     install_units([build_books_service(load_config(config), config, name)], only_print, as_json)
@@ -125,7 +125,7 @@ def install_web3(
     """Install the web3 server as a systemd service that runs as the books service's system user.
     Requires root."""
     from tallystick.deploy.systemd.service_requirements import build_web3_service
-    from tallystick.services.books.config import load_config
+    from tallystick.services.runtime.books_config import load_config
 
     require_root(only_print)
     install_units(

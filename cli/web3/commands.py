@@ -8,7 +8,7 @@ from tallystick.cli.command_groups import top_level_group
 from tallystick.cli.operator_support.options import BooksConfigFile, Json
 from tallystick.cli.operator_support.output import print_line
 from tallystick.services.books.app.web3_server import run_web3_server
-from tallystick.services.books.config import load_config
+from tallystick.services.runtime.books_config import load_config
 
 web3_app = top_level_group("web3")
 

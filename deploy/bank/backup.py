@@ -40,12 +40,12 @@ from tallystick.services.books.backup.creation import create_backup, read_databa
 from tallystick.services.books.backup.manifest import hash_file, verify_checksum
 from tallystick.services.books.backup.reporting import report_backup
 from tallystick.services.books.backup.stores import open_backup_store
-from tallystick.services.books.config import database_url
-from tallystick.services.books.config import load_config as load_books
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.personal_data.key_merge import open_key_backup
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import database_url
+from tallystick.services.runtime.books_config import load_config as load_books
 
 AGE_MAX: Final = timedelta(hours=26)
 """The age at which a nightly backup is overdue. The alert BackupOverdue uses the same limit."""

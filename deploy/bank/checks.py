@@ -71,10 +71,9 @@ from tallystick.deploy.founding.party_folder import PartyFolder
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused
 from tallystick.server.process.credential_expiry import CredentialKind, read_expiry
-from tallystick.services.books.compliance.screening.policy import Policy
-from tallystick.services.books.compliance.screening.signed_log import read_policy
-from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.compliance.screening.policy import Policy
+from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.fraud.config import query_books
 from tallystick.services.fraud.screening.list_removals import describe_proposals
@@ -84,6 +83,7 @@ from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.interbank.bank_file import read_bank_file
 from tallystick.services.iso.interbank.gateway_descriptor import GatewayDescriptor
 from tallystick.services.iso.payment.payment_lookup import describe_gap
+from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.control_builder import DELEGATED_ROLES
 from tallystick.wallet.errors import WalletError

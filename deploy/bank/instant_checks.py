@@ -7,8 +7,8 @@ from typing import Final
 from tallystick.deploy.bank.settings import BankSettings
 from tallystick.deploy.doctor.findings import Finding, warning_finding
 from tallystick.network.proofs.business_calendar import CalendarRecord
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.business_dates import load_current_calendar
+from tallystick.services.database.queries.business_dates import load_current_calendar
+from tallystick.services.database.read_snapshot import ReadSnapshot
 
 SANCTIONS_WARNING: Final = (
     "An instant payment with a sanctions hit is rejected with MS03 before officers decide. Your "

@@ -25,8 +25,8 @@ from tallystick.deploy.settings_edits import (
     read_text_and_values,
 )
 from tallystick.network.proofs.governance_records import ATTESTER, SETTLEMENT_ACCOUNT
-from tallystick.services.books.config import UNLISTED_BOOKS
-from tallystick.services.books.config import load_config as load_books
+from tallystick.services.runtime.books_config import UNLISTED_BOOKS
+from tallystick.services.runtime.books_config import load_config as load_books
 
 SQLITE: Final = "sqlite:///"
 _LAUNCH_VALUES: Final = {"database": f"{SQLITE}books.sqlite"}

@@ -15,10 +15,10 @@ from tallystick.deploy.bank.settings import InstanceSettings
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.errors import Refused
 from tallystick.node.config import load_config as load_node
-from tallystick.services.books.config import load_config as load_books
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.iso.interbank.gateway_descriptor import decode_descriptor
+from tallystick.services.runtime.books_config import load_config as load_books
 
 NODE: Final = "node"
 BOOKS: Final = "books"

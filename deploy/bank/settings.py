@@ -25,7 +25,7 @@ from tallystick.network.wire.keys import is_valid_spend_key
 from tallystick.network.wire.money import format_amount, parse_amount
 from tallystick.network.wire.text_checks import is_printable
 from tallystick.server.config import ConfigError, convert_settings
-from tallystick.services.books.database.time_zones import load_time_zone
+from tallystick.services.database.time_zones import load_time_zone
 from tallystick.services.iso.interbank.gateway_descriptor import check_url
 from tallystick.services.iso.messages.customer_limits import (
     CustomerLimit,

@@ -12,10 +12,10 @@ from sqlalchemy import Connection, delete
 from tallystick.deploy.bank.setup_context import Change, SetupContext, write_file
 from tallystick.deploy.bank.store_setup import Store
 from tallystick.deploy.settings_edits import apply_edits, read_text_and_values
-from tallystick.services.books.compliance.screening import releases, signed_log
-from tallystick.services.books.compliance.screening.hits import load_hits
-from tallystick.services.books.compliance.screening.lists import list_versions
-from tallystick.services.books.compliance.screening.policy import (
+from tallystick.services.compliance.screening import releases, signed_log
+from tallystick.services.compliance.screening.hits import load_hits
+from tallystick.services.compliance.screening.lists import list_versions
+from tallystick.services.compliance.screening.policy import (
     Acceptance,
     Appointment,
     Policy,
@@ -23,8 +23,8 @@ from tallystick.services.books.compliance.screening.policy import (
     Start,
     get_subject,
 )
-from tallystick.services.books.compliance.screening.tables import LOG, PROPOSALS
-from tallystick.services.books.database.store.migration_runner import check_migration_allowed
+from tallystick.services.database.migration_runner import check_migration_allowed
+from tallystick.services.database.tables.screening import LOG, PROPOSALS
 from tallystick.services.fraud.config import FraudConfig, load_config
 from tallystick.services.fraud.screening.list_removals import (
     collect_marks,

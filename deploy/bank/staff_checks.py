@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from tallystick.deploy.bank.ledger_checks import APPROVE, SCREEN, LedgerState, Result
 from tallystick.deploy.bank.settings import BankSettings
 from tallystick.deploy.doctor.findings import error_finding, ok_finding, warning_finding
-from tallystick.services.books.compliance.screening.policy import Policy
+from tallystick.services.compliance.screening.policy import Policy
 from tallystick.wallet.core.signing_limits import SIGNERS_LEVEL
 
 

@@ -18,26 +18,22 @@ from tallystick.deploy.bank.ledger_plan import Account, reviewer_purpose
 from tallystick.deploy.bank.service_settings import SQLITE
 from tallystick.deploy.bank.setup_context import Change, SetupContext
 from tallystick.deploy.compliance.bank_setup import read_sanctions_list
-from tallystick.services.books.app.reader import open_books
-from tallystick.services.books.compliance.screening import hits
-from tallystick.services.books.compliance.screening.lists import (
+from tallystick.services.compliance.screening import hits
+from tallystick.services.compliance.screening.lists import (
     EMBARGO_LIST,
     ListVersion,
     list_versions,
     load_list_content,
 )
-from tallystick.services.books.compliance.screening.policy import Policy
-from tallystick.services.books.compliance.screening.signed_log import read_policy
-from tallystick.services.books.config import BooksConfig, database_url, load_config
-from tallystick.services.db.connections import Database
-from tallystick.services.db.session_monitor import is_earlier_release_connected
+from tallystick.services.compliance.screening.policy import Policy
+from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.fraud.screening import embargoes, list_import
 from tallystick.services.fraud.screening.entries import (
     SanctionsList,
     decode_entries,
     encode_entries,
 )
-from tallystick.services.iso.store.interbank_tables import HUB_CARDS
 from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.authors import conceal_principal
@@ -45,6 +41,10 @@ from tallystick.services.personal_data.identifiers import ledger_account_identif
 from tallystick.services.personal_data.payee_directory import Entry
 from tallystick.services.personal_data.payee_entry import Payee, build_payee
 from tallystick.services.personal_data.vault import Vault, open_vault
+from tallystick.services.runtime.books_config import BooksConfig, database_url, load_config
+from tallystick.services.runtime.books_database import open_books
+from tallystick.services.sql.connections import Database
+from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 T = TypeVar("T")
 

@@ -26,9 +26,9 @@ from tallystick.deploy.systemd.installed_units import find_installed_unit
 from tallystick.deploy.systemd.unit_files import Service
 from tallystick.node.config import load_config as load_node
 from tallystick.server.http.readiness import DRAIN_DELAY_VARIABLE
-from tallystick.services.books.config import load_config as load_books
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.runtime.books_config import load_config as load_books
 
 
 def build_units(

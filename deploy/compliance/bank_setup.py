@@ -26,9 +26,9 @@ from tallystick.deploy.compliance.fraud_folder import (
 )
 from tallystick.deploy.compliance.ledger_setup import LedgerSetup
 from tallystick.deploy.compliance.setup_options import KEYSTORE, PASSWORD_FILE, SetupOptions
-from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
-from tallystick.services.books.compliance.screening.lists import list_versions
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.compliance.screening.hits import set_dual_approval_to_clear
+from tallystick.services.compliance.screening.lists import list_versions
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud import model_builder
 from tallystick.services.fraud.config import (
     FraudConfig,

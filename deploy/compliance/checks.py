@@ -22,16 +22,16 @@ from tallystick.deploy.doctor.findings import (
     ok_finding,
     warning_finding,
 )
-from tallystick.services.books.compliance.cases.pending_payments import find_pending_hits
-from tallystick.services.books.compliance.restores.reopening import read_restored_ms
-from tallystick.services.books.compliance.screening.hits import requires_dual_approval_to_clear
-from tallystick.services.books.compliance.screening.lists import count_lost_freezes
-from tallystick.services.books.compliance.screening.stopped_payments import load_stopped_payments
-from tallystick.services.books.compliance.screening.tables import STOPPED
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.tables import APPROVALS
-from tallystick.services.books.queries.active_limits import get_protocol_level
-from tallystick.services.books.queries.name_lookup import lookup_account_bank
+from tallystick.services.compliance.cases.pending_payments import find_pending_hits
+from tallystick.services.compliance.restores.reopening import read_restored_ms
+from tallystick.services.compliance.screening.hits import requires_dual_approval_to_clear
+from tallystick.services.compliance.screening.lists import count_lost_freezes
+from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.database.queries.active_limits import get_protocol_level
+from tallystick.services.database.queries.name_lookup import lookup_account_bank
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.screening import STOPPED
+from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.services.fraud.config import FraudConfig, load_config, open_books_database
 from tallystick.services.fraud.features import VERSION
 from tallystick.services.fraud.model_approval import read_approval_state

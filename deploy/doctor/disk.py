@@ -20,7 +20,7 @@ from tallystick.deploy.doctor.findings import (
     warning_finding,
 )
 from tallystick.node.storage.key_sources import find_file_system_type
-from tallystick.services.db.network_filesystems import detect_network_file_system
+from tallystick.services.sql.network_filesystems import detect_network_file_system
 
 FREE_BYTES_RECOMMENDED: Final = 20_000_000_000
 """Recommended free space in bytes. Each payment takes several hundred bytes until it is pruned."""

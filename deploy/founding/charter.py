@@ -22,7 +22,7 @@ from tallystick.network.wire.money import parse_amount
 from tallystick.network.wire.text_checks import is_valid_name
 from tallystick.network.wire.transactions import Bytes16, TimeMs
 from tallystick.node.config import PEERS_MAX
-from tallystick.services.books.database.time_zones import load_time_zone
+from tallystick.services.database.time_zones import load_time_zone
 from tallystick.wallet.core.upgrade_readiness import LEVEL_FEATURES, SEEDS_LEVEL
 
 GOVERNOR: Final = ParticipantId(1)

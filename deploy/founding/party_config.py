@@ -47,7 +47,7 @@ from tallystick.server.auth.tokens import BANK_SCOPES, Scope
 from tallystick.server.config import decode_text
 from tallystick.services.books.app.bootstrap import NAME as BOOKS
 from tallystick.services.books.app.bootstrap import BooksPlan, create_books_folder
-from tallystick.services.books.config import UNLISTED_BOOKS
+from tallystick.services.runtime.books_config import UNLISTED_BOOKS
 
 LAUNCH_TOKENS: Final = (OPERATOR, PROMETHEUS, JOINT_GOVERNOR_NAME, BOOKS)
 """The tokens that a party may get at launch, besides the one in its own name."""

@@ -30,9 +30,9 @@ from tallystick.node.node_keys import get_staged_path, get_vote_path
 from tallystick.node.storage.folder_lock import FolderLock
 from tallystick.node.storage.guard_file import GuardFile
 from tallystick.server.process.credential_expiry import token_expiry
-from tallystick.services.books.config import load_config as load_books
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.iso.config import load_config as load_gateway
+from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.wallet.transport.network_file import NetworkFile
 
 CHART: Final = Path(__file__).with_name("chart")

@@ -23,11 +23,11 @@ from tallystick.node.config import NodeConfig
 from tallystick.node.preflight import load_genesis
 from tallystick.server.auth.identity_providers import load_issuers
 from tallystick.server.http.credential_store import KEY_CACHE_FOLDER
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.config import load_config as load_books
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.personal_data.key_location import key_database_url
 from tallystick.services.relay.config import RelayConfig
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.runtime.books_config import load_config as load_books
 
 
 def resolve_symlinks_safely(path: Path) -> Path:

@@ -9,7 +9,7 @@ remove them from a receipt. The observed values (sums, counts) could be guessed,
 includes a blinding value.
 
 The rules are in `tallystick.contracts.aml`. Access control is in `tallystick.node.api` and
-`tallystick.services.books.database.visibility`.
+`tallystick.services.database.visibility`.
 """
 
 from collections import Counter

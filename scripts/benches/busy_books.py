@@ -22,17 +22,17 @@ from zoneinfo import ZoneInfo
 from benches.measurement import BenchProcess, percentile
 from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.database.cursor import INDEX_BITS
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.migration_runner import migrate
-from tallystick.services.books.database.tables import CHUNK_ENTRIES
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.periods import parse_named_period
-from tallystick.services.books.queries.statements import fetch_statement_totals
-from tallystick.services.db.connections import SqliteDatabase
+from tallystick.services.database.cursor import INDEX_BITS
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.migration_runner import migrate
+from tallystick.services.database.queries.account_history import history
+from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.queries.periods import parse_named_period
+from tallystick.services.database.queries.statements import fetch_statement_totals
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.ledger import CHUNK_ENTRIES
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import SqliteDatabase
 from vectors.examples import example_genesis
 
 PAYMENTS_PER_BLOCK: Final = 500

@@ -15,10 +15,10 @@ from benches.measurement import read_commands
 from localnet.network import LocalNetwork
 from tallystick.deploy.local_network.network_init import BANK_BOOKS
 from tallystick.network.proofs.feed_pages import FEED_PAGE
-from tallystick.services.books.config import load_config
 from tallystick.services.books.sync.block_follower import WAIT_MS
 from tallystick.services.books.sync.feed_source import POLL_INTERVAL_S
 from tallystick.services.books.sync.node_client import NodeConnections, load_network_file
+from tallystick.services.runtime.books_config import load_config
 
 
 async def poll_feed(folder: Path, height: int, delay_s: float, stop: asyncio.Event) -> None:

@@ -36,12 +36,12 @@ from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync.block_ranges import run_from
 from tallystick.node.storage.memory_store import MemoryStore
-from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.index.block_store.block_ranges import store_ranges
-from tallystick.services.books.index.certified_block import VerifiedRange, blocks_from_range
 from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.db.connections import Database, open_database
+from tallystick.services.database.blocks.block_ranges import store_ranges
+from tallystick.services.database.blocks.certified_block import VerifiedRange, blocks_from_range
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.shard import record_or_check_shard
+from tallystick.services.sql.connections import Database, open_database
 from vectors.examples import CREATED_MS, ExampleNetwork, example_genesis, sign_digest
 
 BANKS, SHARDS, BLOCK_PAYMENTS = 16, 4, 500

@@ -10,9 +10,9 @@ Example:
 import msgspec
 
 from tallystick.server.ratelimit.redis_address import RedisAddress
-from tallystick.services.books.database.cache.encryption import PREFIX, CacheCipher
-from tallystick.services.books.database.view_models import Balance
-from tallystick.services.books.queries.totals_cache import BALANCES
+from tallystick.services.database.cache.encryption import PREFIX, CacheCipher
+from tallystick.services.database.queries.totals_cache import BALANCES
+from tallystick.services.database.view_models import Balance
 
 TIMEOUT_S = 30.0
 """Redis timeout. It is generous because, unlike the books service, this reader has no fallback."""

@@ -36,9 +36,9 @@ from localnet.payment_hub import read_signed_amount
 from tallystick import Deal, Wallet
 from tallystick.deploy.doctor.confidentiality import diagnose_bank_access
 from tallystick.deploy.doctor.findings import Verdict
-from tallystick.services.books.config import load_config
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import load_config
 from tallystick.wallet.errors import WalletError
 
 BANKS: Final = ("bank-a", "bank-b", "bank-c")

@@ -16,8 +16,8 @@ from localnet.network import BOOKS, OBSERVER, LocalNetwork
 from localnet.waiting import wait_until
 from servers.patroni import PatroniCluster
 from tallystick.server.ratelimit.redis_address import redis_address
-from tallystick.services.books.config import load_config
-from tallystick.services.books.database.cache.factory import create_cache_cipher
+from tallystick.services.database.cache.factory import create_cache_cipher
+from tallystick.services.runtime.books_config import load_config
 from tallystick.wallet.transport.network_file import NetworkFile
 
 ASSET = "USD"

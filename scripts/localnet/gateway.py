@@ -19,16 +19,16 @@ from localnet.network import (
 from tallystick.deploy.sandbox.founding import format_toml
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
 from tallystick.network.wire.ids import AccountId, ParticipantId
-from tallystick.services.books.app.reader import open_books
-from tallystick.services.books.config import load_config
-from tallystick.services.books.database.store.migration_runner import migrate
-from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.migration_runner import migrate
 from tallystick.services.iso.commands import open_gateway_admin
 from tallystick.services.iso.config import load_config as load_hub
 from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import load_config
+from tallystick.services.runtime.books_database import open_books
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.transport.network_file import NetworkFile

@@ -18,7 +18,7 @@ SECTIONS: Final = (
     ("Nodes", ("node",), "Validators and observers export these metrics on their API port."),
     (
         "Books service",
-        ("services/books",),
+        ("services/books", "services/database"),
         "The books service exports these metrics on its API port.",
     ),
     (

@@ -14,10 +14,10 @@ from reference.source import field_docstrings
 from tallystick.common.key_source import ExternalKey
 from tallystick.deploy.bank.settings import BankSettings
 from tallystick.node.config import NodeConfig
-from tallystick.services.books.config import BooksConfig
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.relay.config import RelayConfig
+from tallystick.services.runtime.books_config import BooksConfig
 
 FILES: Final[tuple[tuple[str, type, str], ...]] = (
     ("bank.toml", BankSettings, "A whole bank, through `tallystick bank setup`"),

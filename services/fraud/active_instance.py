@@ -8,10 +8,10 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Final, TypeAlias
 
-from tallystick.services.books.app.retries import retry_until_success
-from tallystick.services.db.connections import Database
-from tallystick.services.db.leases import Lease, read_clock_ms
 from tallystick.services.fraud.stream_scorer import ScoringStream
+from tallystick.services.runtime.retries import retry_until_success
+from tallystick.services.sql.connections import Database
+from tallystick.services.sql.leases import Lease, read_clock_ms
 
 POLL_S: Final = 0.05
 RETRY_DELAY_S: Final = 0.5

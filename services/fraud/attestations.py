@@ -25,7 +25,7 @@ from tallystick.network.wire.score_request import KEY_PROOF_SUBJECT
 from tallystick.network.wire.transactions import Attest, Subject, Transaction
 from tallystick.network.wire.transactions.codec import TRANSACTION, encode
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment
-from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.fraud.config import SCORE_VALIDITY_MS
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.scorer import ScoredPayment

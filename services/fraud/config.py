@@ -15,11 +15,11 @@ from tallystick.common.errors import OperationalError
 from tallystick.common.key_source import ExternalKey, KeySource
 from tallystick.network.wire.errors import Refused
 from tallystick.server.config import load_settings
-from tallystick.services.books.app.reader import open_books_reader
-from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.feature_settings import FeatureSettings, parse_thresholds
 from tallystick.services.fraud.history.customers import read_customer_kinds
+from tallystick.services.runtime.books_config import load_config as load_books
+from tallystick.services.runtime.books_database import open_books_reader
 
 KEY_BYTES: Final = 33
 T = TypeVar("T")

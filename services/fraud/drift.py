@@ -13,7 +13,7 @@ import numpy as np
 from msgspec import Struct
 from msgspec.structs import astuple
 
-from tallystick.services.books.database.store.fraud_tables import DriftedFeature
+from tallystick.services.database.tables.fraud import DriftedFeature
 from tallystick.services.fraud.features import NAMES, Features
 
 DRIFT_SAMPLE_SIZE: Final = 2_000

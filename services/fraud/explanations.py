@@ -8,7 +8,7 @@ fraudster how to avoid detection.
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from tallystick.services.books.database.store.fraud_tables import Reason
+from tallystick.services.database.tables.fraud import Reason
 from tallystick.services.fraud.features import NAMES, UNKNOWN, Features
 from tallystick.services.fraud.payment_record import CustomerKind
 

@@ -8,7 +8,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from tallystick.common.clock import unix_ms
-from tallystick.services.books.database.store.fraud_tables import Health
+from tallystick.services.database.tables.fraud import Health
 from tallystick.services.fraud.screening.metrics import ScreeningStatus
 
 UNABLE_TO_ASSESS: Final = 1_000_000

@@ -12,12 +12,12 @@ from sqlalchemy.dialects.postgresql import insert
 
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.services.books.database.store.fraud_tables import IN_FLIGHT
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.db.batches import batched
-from tallystick.services.db.connections import Database, PostgresDatabase
+from tallystick.services.database.tables.fraud import IN_FLIGHT
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.fraud.config import SCORE_VALIDITY_MS
 from tallystick.services.fraud.requested_payments import Outgoing
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.connections import Database, PostgresDatabase
 
 _StoredPayment: TypeAlias = tuple[TxDigest, Outgoing, int]
 

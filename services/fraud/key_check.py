@@ -12,7 +12,7 @@ from sqlalchemy import select
 from tallystick.common.errors import OperationalError
 from tallystick.network.ethereum.addresses import derive_address
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.payment_source import fetch_payers
 from tallystick.services.fraud.screening.coverage import lacks_required_list

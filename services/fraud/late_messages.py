@@ -17,17 +17,11 @@ from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.time_units import DAY_MS
-from tallystick.services.books.compliance.alerts.store import NewAlert, raise_alerts
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.customer_payments import (
-    load_customer_payments,
-)
-from tallystick.services.books.database.store.fraud_tables import LATE_MESSAGES
-from tallystick.services.books.queries.customers import (
-    BankCustomer,
-    iter_customer_entries,
-)
-from tallystick.services.db.batches import batched
+from tallystick.services.compliance.alerts import NewAlert, raise_alerts
+from tallystick.services.database.queries.customers import BankCustomer, iter_customer_entries
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.customer_payments import load_customer_payments
+from tallystick.services.database.tables.fraud import LATE_MESSAGES
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.payment_record import UNSPECIFIED, ObservedPayment, Party
@@ -35,6 +29,7 @@ from tallystick.services.fraud.payment_source import fetch_payments_by_id
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 
 POLL_INTERVAL_S: Final = 5.0
 ROUND_S: Final = 1.0

@@ -20,33 +20,29 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import TxDigest
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import Assessment
-from tallystick.services.books.compliance.alerts.store import AlertSide, AlertSource
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
-from tallystick.services.books.compliance.cases.freezes import find_role_holder
-from tallystick.services.books.compliance.cases.pending_payments import (
+from tallystick.services.compliance.alerts import AlertSide, AlertSource
+from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
+from tallystick.services.compliance.cases.freezes import find_role_holder
+from tallystick.services.compliance.cases.pending_payments import (
     BankPayment,
     find_pending_hits,
     load_pending_payments,
     select_pending_legs,
 )
-from tallystick.services.books.database.cursor import decode_position, first_block_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.fraud_tables import NOTICES
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.queries.name_lookup import lookup_account_bank
-from tallystick.services.books.queries.protocol_upgrades import find_upgrade_position
-from tallystick.services.db.changes import Topic
+from tallystick.services.database.cursor import decode_position, first_block_position
+from tallystick.services.database.queries.name_lookup import lookup_account_bank
+from tallystick.services.database.queries.protocol_upgrades import find_upgrade_position
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.fraud import NOTICES
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.score_recorder import read_recorded_position
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
-from tallystick.services.fraud.screening.enforcement import (
-    BATCH_SIZE,
-    Submit,
-    require_accepted,
-)
+from tallystick.services.fraud.screening.enforcement import BATCH_SIZE, Submit, require_accepted
 from tallystick.services.fraud.screening.pending_checks import describe_pending_payment
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.sql.changes import Topic
 
 ACTIVITY: Final = "assessing held payments"
 INTERVAL_S: Final = 1.0

@@ -16,13 +16,13 @@ from sqlalchemy import select
 
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.fraud_dispositions import (
+from tallystick.services.database.queries.reserved_funds import review_case_condition
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.fraud_dispositions import (
     has_fraud_tables,
     list_dispositions,
 )
-from tallystick.services.books.database.store.fraud_tables import NOTICES, SUPERVISOR
-from tallystick.services.books.queries.reserved_funds import review_case_condition
+from tallystick.services.database.tables.fraud import NOTICES, SUPERVISOR
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.payment_record import ObservedPayment

@@ -17,14 +17,14 @@ from tallystick.network.party_details import ORGANIZATION, PERSON
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.shard_access import is_foreign_bank
-from tallystick.services.books.database.store.customer_payments import (
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.shard_access import is_foreign_bank
+from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     load_customer_payments,
 )
-from tallystick.services.db.batches import batched
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment, Party
+from tallystick.services.sql.batches import batched
 
 LATEST: Final = 2**63
 """A position after every ordered payment."""

@@ -69,7 +69,7 @@ class ObservedPayment(Struct, frozen=True, array_like=True, gc=False):
     """One payment outcome on the ledger, as input to the fraud features."""
 
     position: int
-    """The ledger position, encoded as one integer (`services.books.database.cursor`)."""
+    """The ledger position, encoded as one integer (`services.database.cursor`)."""
     time_ms: int
     """The time of the payment's block."""
     payer: bytes

@@ -17,16 +17,15 @@ from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Issue, Seize
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.database.cursor import INDEX_BITS, last_block_position
-from tallystick.services.books.database.markers import marker_condition
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard_access import is_foreign_bank
-from tallystick.services.books.database.tables import Tables, id_suffix
-from tallystick.services.books.database.unknown_entries import known_row_condition
-from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.queries.active_limits import make_limits_lookup
-from tallystick.services.books.queries.periods import height_expression
-from tallystick.services.db.batches import batched
+from tallystick.services.database.cursor import INDEX_BITS, last_block_position
+from tallystick.services.database.markers import marker_condition
+from tallystick.services.database.queries.active_limits import make_limits_lookup
+from tallystick.services.database.queries.periods import height_expression
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard_access import is_foreign_bank
+from tallystick.services.database.tables.ledger import Tables, id_suffix
+from tallystick.services.database.unknown_entries import known_row_condition
+from tallystick.services.database.view_models import AsOf
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.payment_customers import CustomerLookup
 from tallystick.services.fraud.payment_record import (
@@ -35,6 +34,7 @@ from tallystick.services.fraud.payment_record import (
     ObservedPayment,
     PaymentResult,
 )
+from tallystick.services.sql.batches import batched
 
 BEFORE_ALL: Final = -1
 """The position before the first payment."""

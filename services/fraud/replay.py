@@ -15,9 +15,9 @@ from sqlalchemy import func, select
 
 from tallystick.network.wire.transactions import UnlinkCustomer
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.fraud_tables import LATE_MESSAGES
-from tallystick.services.books.queries.index_ranges import administrative_condition
+from tallystick.services.database.queries.index_ranges import administrative_condition
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.fraud import LATE_MESSAGES
 from tallystick.services.fraud.models.boosted_trees import TrainedTrees
 from tallystick.services.fraud.models.half_space_trees import DIGEST
 from tallystick.services.fraud.models.model_store import load_model

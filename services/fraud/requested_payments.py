@@ -8,7 +8,7 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.ids import AccountId, PaymentId, TxDigest
 from tallystick.network.wire.transactions import Instruction, Leg, Payment, Transfer
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.services.books.compliance.cases.pending_payments import BankPayment
+from tallystick.services.compliance.cases.pending_payments import BankPayment
 from tallystick.services.fraud.payment_customers import CustomerLookup
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 

@@ -17,10 +17,10 @@ from msgspec import Struct
 from sqlalchemy import Connection, bindparam, delete, func, insert, select, text, update
 
 from tallystick.common.time_units import HOUR_MS
-from tallystick.services.books.compliance.alerts.store import NewAlert, raise_alerts
-from tallystick.services.books.database.store.case_tables import HEADS
-from tallystick.services.books.database.store.fraud_dispositions import has_fraud_tables
-from tallystick.services.books.database.store.fraud_tables import (
+from tallystick.services.compliance.alerts import NewAlert, raise_alerts
+from tallystick.services.database.store.fraud_dispositions import has_fraud_tables
+from tallystick.services.database.tables.cases import HEADS
+from tallystick.services.database.tables.fraud import (
     HEALTH,
     NOTICES,
     SCORE_CHECKSUMS,
@@ -28,7 +28,6 @@ from tallystick.services.books.database.store.fraud_tables import (
     Health,
     lock_scores,
 )
-from tallystick.services.db.changes import Topic, announce
 from tallystick.services.fraud.features import NAMES, feature_values
 from tallystick.services.fraud.in_flight_store import delete_in_flight
 from tallystick.services.fraud.late_messages import expect_messages
@@ -36,6 +35,7 @@ from tallystick.services.fraud.payment_record import ObservedPayment, PaymentRes
 from tallystick.services.fraud.payment_source import BEFORE_ALL
 from tallystick.services.fraud.scorer import ScoredPayment
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic, announce
 
 SCORED_RANGE_MAX: Final = 100_000
 """Maximum number of payments covered by one digest. This lets a replay narrow a mismatch down to a

@@ -25,10 +25,10 @@ from tallystick.network.wire.transactions.controls import NOT_ASSESSED, Assessme
 from tallystick.network.wire.transactions.instructions import Leg
 from tallystick.node.core.events import CheckedBody
 from tallystick.node.core.mempool.admission import BodyChecker
-from tallystick.services.books.compliance.cases.pending_payments import BankPayment
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.payment_traces import load_traces, record_step
-from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.compliance.cases.pending_payments import BankPayment
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.store.payment_traces import load_traces, record_step
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.fraud.attestations import PaymentResults, ScoreAttester
 from tallystick.services.fraud.features import Features
 from tallystick.services.fraud.in_flight_store import InFlightStore

@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Struct
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.store.fraud_tables import DriftedFeature, Reason
+from tallystick.services.database.tables.fraud import DriftedFeature, Reason
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_SIZE, AnomalyRate, find_drifted_features
 from tallystick.services.fraud.explanations import explain_score
 from tallystick.services.fraud.features import Features, Inspector, PaymentHistory

@@ -27,18 +27,10 @@ from tallystick.server.process.supervisor import (
     run_service,
     tune_garbage_collector,
 )
-from tallystick.services.books.compliance.restores.witness import RestoreWitness
-from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.migration_runner import (
-    check_migration_allowed,
-    migrate,
-)
-from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.db.changes import Topic
-from tallystick.services.db.connections import Database, write_when_reachable
-from tallystick.services.db.errors import Unreachable
-from tallystick.services.db.leases import Lease
+from tallystick.services.compliance.restores.witness import RestoreWitness
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.migration_runner import check_migration_allowed, migrate
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.active_instance import Job, run_when_active
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.config import FraudConfig, open_books_database
@@ -68,6 +60,11 @@ from tallystick.services.fraud.shared_files import SharedFiles, read_file
 from tallystick.services.fraud.stream_scorer import ScoringStream
 from tallystick.services.fraud.validator_access import ValidatorAccess
 from tallystick.services.fraud.validator_polling import ValidatorPolling
+from tallystick.services.runtime.books_config import load_config as load_books
+from tallystick.services.sql.changes import Topic
+from tallystick.services.sql.connections import Database, write_when_reachable
+from tallystick.services.sql.errors import Unreachable
+from tallystick.services.sql.leases import Lease
 from tallystick.wallet.core.approvals import Signer
 
 THREAD_SWITCH_INTERVAL_S: Final = 0.001

@@ -14,7 +14,7 @@ from msgspec import Struct
 from sqlalchemy import Connection, inspect
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.store.fraud_tables import FILES
+from tallystick.services.database.tables.fraud import FILES
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.payment_record import CustomerKind, ObservedPayment
 from tallystick.services.fraud.shared_files import read_file

@@ -8,11 +8,11 @@ from typing import Final
 import structlog
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.db.connections import Database
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.config import FraudConfig, load_feature_settings
 from tallystick.services.fraud.settings_log import SETTINGS_FILE, SettingsLog
 from tallystick.services.fraud.shared_files import merge_log, read_file_sizes
+from tallystick.services.sql.connections import Database
 
 CUSTOMERS_POLL_S: Final = 10.0
 """Interval at which the customers file is checked for changes."""

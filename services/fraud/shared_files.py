@@ -17,9 +17,7 @@ from sqlalchemy import Connection, delete, func, insert, inspect, select
 
 from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.store.fraud_tables import FILES
-from tallystick.services.db.changes import Topic, announce
-from tallystick.services.db.connections import NOT_INITIALIZED, Database
+from tallystick.services.database.tables.fraud import FILES
 from tallystick.services.fraud.config import FraudConfig, MonitoredBank, open_books_database
 from tallystick.services.fraud.model_approval import (
     LOG_FILE,
@@ -28,6 +26,8 @@ from tallystick.services.fraud.model_approval import (
     open_local_file,
 )
 from tallystick.services.fraud.monitoring.rule_store import RULE_LOG, read_rule_file
+from tallystick.services.sql.changes import Topic, announce
+from tallystick.services.sql.connections import NOT_INITIALIZED, Database
 
 _FILE_NAME: Final = re.compile(rf"{re.escape(LOG_FILE)}|[0-9a-f]{{64}}(/[a-z]+)?\.[a-z]+")
 

@@ -21,15 +21,13 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.server.http.readiness import DATABASE_UNAVAILABLE
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.fraud_tables import (
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.fraud import (
     HEALTH_REPORT_INTERVAL_S,
     Health,
     read_last_account_score,
 )
-from tallystick.services.db.changes import Topic
-from tallystick.services.db.leases import LeaseLost
 from tallystick.services.fraud.drift import DRIFT_SAMPLE_MIN
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.late_messages import LateMessageMonitor
@@ -50,6 +48,8 @@ from tallystick.services.fraud.screening.late_screening import screen_ordered_pa
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.fraud.settings_source import SettingsSource
 from tallystick.services.fraud.shared_files import LogConflict, store_files
+from tallystick.services.sql.changes import Topic
+from tallystick.services.sql.leases import LeaseLost
 
 PAYMENTS_MAX: Final = 500
 """Maximum number of payments per database read."""

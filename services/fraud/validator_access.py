@@ -12,9 +12,9 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
-from tallystick.services.books.app.node_token import read_token
-from tallystick.services.books.config import load_config as load_books
 from tallystick.services.fraud.config import FraudConfig
+from tallystick.services.runtime.books_config import load_config as load_books
+from tallystick.services.runtime.node_token import read_token
 from tallystick.wallet.core.payee_credential import PayeeCredential, check_payee_credential
 from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.transport.app_token import AppToken

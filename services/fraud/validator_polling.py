@@ -19,12 +19,12 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.score_request import EXCHANGE_PATH, BatchReply, Exchange, Question
-from tallystick.services.db.leases import LeaseLost
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.requested_payments import choose_slice_size
 from tallystick.services.fraud.score_requests import WAIT_SHARE, ScoreRequestHandler
 from tallystick.services.fraud.validator_access import ValidatorAccess
+from tallystick.services.sql.leases import LeaseLost
 from tallystick.wallet.transport.endpoints import Endpoint, Silent
 from tallystick.wallet.transport.responses import error_from_http_response
 

@@ -42,8 +42,7 @@ from tallystick.server.http.readiness import READINESS_QUERY, build_readiness_re
 from tallystick.server.http.route import Handler, Route, RouteTable
 from tallystick.server.http.schemas import Readiness
 from tallystick.server.http.version import installed_version
-from tallystick.services.db.connections import Database
-from tallystick.services.db.leases import read_clock_ms
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso import outbox_api
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.peer_client import PATH
@@ -54,9 +53,10 @@ from tallystick.services.iso.messages.instant_terms import FINAL_WITHIN_S, is_ti
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import State
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
+from tallystick.services.sql.leases import read_clock_ms
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.secret_file import read_secret_text
 

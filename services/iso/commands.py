@@ -21,10 +21,8 @@ from tallystick.network.proofs.uetr_ids import ids_for_uetr
 from tallystick.network.transport.tls import spki_hash
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.app.reader import open_books
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.iso.delivery.composition import open_descriptor_store
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.message_proofs import prove, prove_rejection
@@ -41,9 +39,11 @@ from tallystick.services.iso.interbank.gateway_descriptor import (
 )
 from tallystick.services.iso.interbank.gateway_keys import GatewayKeys, add_key_pair
 from tallystick.services.iso.reports.payment_trace import PaymentTrace, load_traces
-from tallystick.services.iso.store.interbank_tables import HUB_CARDS
 from tallystick.services.iso.store.store_setup import prepare_store
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.runtime.books_config import load_config as load_books
+from tallystick.services.runtime.books_database import open_books
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import ExternalSigner
 from tallystick.wallet.keys.signers import LocalSigner

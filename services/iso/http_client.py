@@ -8,8 +8,8 @@ from tallystick.common.atomic_files import write_output
 from tallystick.common.errors import OperationalError
 from tallystick.hub import HubClient
 from tallystick.server.bounds import BODY_BYTES_MAX
-from tallystick.services.books.config import load_config as load_books
 from tallystick.services.iso.config import IsoConfig
+from tallystick.services.runtime.books_config import load_config as load_books
 
 MARGIN_S: Final = 30
 """Added to the gateway's own response timeout to give the client's timeout."""

@@ -19,11 +19,8 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
 from tallystick.server.http.https_server import ApiServer
-from tallystick.services.books.compliance.restores.witness import RestoreWitness
-from tallystick.services.books.config import BooksConfig, database_url
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.db.connections import Database, SqliteDatabase, open_database
-from tallystick.services.db.leases import Lease
+from tallystick.services.compliance.restores.witness import RestoreWitness
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.lost_messages import LostMessages
@@ -44,6 +41,9 @@ from tallystick.services.iso.store import message_store, store_ownership
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.worker import GatewayWorker
 from tallystick.services.personal_data.vault import Vault, open_vault
+from tallystick.services.runtime.books_config import BooksConfig, database_url
+from tallystick.services.sql.connections import Database, SqliteDatabase, open_database
+from tallystick.services.sql.leases import Lease
 from tallystick.wallet.client import Wallet
 
 LOCK_FILE: Final = ".hub.lock"

@@ -8,10 +8,10 @@ from typing import Final
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.payment_status import REJECTED, SETTLED, Verdict
 from tallystick.services.iso.store import order_files, outbox_store
 from tallystick.services.iso.store.offer_state import Offer, OfferState
+from tallystick.services.sql.connections import Database
 
 _CODES: Final = (
     "AB03 AB08 AC01 AC02 AC03 AG01 AG03 AG09 AG10 AG11 AGNT AM02 AM03 AM04 AM05 AM09 AM12 AM14 DS02 "

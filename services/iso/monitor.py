@@ -11,12 +11,12 @@ import structlog
 from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.store import payment_traces
-from tallystick.services.db.connections import Database
+from tallystick.services.database.store import payment_traces
 from tallystick.services.iso.identity import LOOKUP_S, find_credential_error
 from tallystick.services.iso.intake.file_intake import ABANDONED_MS, Intake
 from tallystick.services.iso.store import message_store, outbox_store, store_ownership
 from tallystick.services.iso.worker import GatewayWorker
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.keys.external import find_signer_problem

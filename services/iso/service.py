@@ -30,17 +30,12 @@ from tallystick.server.http.route import Handler
 from tallystick.server.process.metrics import ProcessMetrics
 from tallystick.server.process.supervisor import Supervisor, run_service, tune_garbage_collector
 from tallystick.server.ratelimit.quotas import Quotas
-from tallystick.services.books.app.credentials import load_credentials
-from tallystick.services.books.compliance.restores.witness import RestoreWitness
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.database.shard_access import check_bank_on_shard
-from tallystick.services.books.database.store.migration_runner import check_migration_allowed
-from tallystick.services.books.database.time_zones import load_time_zone
-from tallystick.services.db.connections import Database, SqliteDatabase, write_when_reachable
-from tallystick.services.db.leases import Lease
+from tallystick.services.compliance.restores.witness import RestoreWitness
+from tallystick.services.database.migration_runner import check_migration_allowed
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard import record_or_check_shard
+from tallystick.services.database.shard_access import check_bank_on_shard
+from tallystick.services.database.time_zones import load_time_zone
 from tallystick.services.iso.api import ERROR_STYLE, GatewayApiDependencies, make_iso_app
 from tallystick.services.iso.config import IsoConfig
 from tallystick.services.iso.delivery.composition import (
@@ -100,6 +95,11 @@ from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.payee_directory import find_accounts
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.runtime.books_config import load_config as load_books
+from tallystick.services.runtime.client_credentials import load_credentials
+from tallystick.services.sql.connections import Database, SqliteDatabase, write_when_reachable
+from tallystick.services.sql.leases import Lease
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 from tallystick.wallet.transport.network_file import NetworkFile

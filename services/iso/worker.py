@@ -20,9 +20,7 @@ from tallystick.common import tracing
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.app.retries import sleep_unless_stopped
-from tallystick.services.books.database.store import payment_traces
-from tallystick.services.db.connections import Database
+from tallystick.services.database.store import payment_traces
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.responder import InquiryResults
 from tallystick.services.iso.intake.file_intake import IntakeResult
@@ -42,6 +40,8 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.iso.store.message_store import Traffic
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
+from tallystick.services.runtime.retries import sleep_unless_stopped
+from tallystick.services.sql.connections import Database
 
 CLAIM_MS: Final = 2_500
 """How long a claim lasts without renewal. After that, another instance takes the message."""

@@ -9,10 +9,10 @@ from typing import Final
 
 from sqlalchemy import Connection, select
 
-from tallystick.services.db.batches import batched
 from tallystick.services.personal_data import identifiers
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.person_keys import KEY_LIST, MARKS, PEOPLE
+from tallystick.services.sql.batches import batched
 
 LinkedIds = dict[bytes | str, set[bytes]]
 Spellings = dict[str, dict[str, bytes]]

@@ -21,13 +21,17 @@ from sqlalchemy.engine import URL
 from sqlalchemy.util.concurrency import await_only, greenlet_spawn, in_greenlet
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.db.batches import VALUES_PER_QUERY_MAX
-from tallystick.services.db.engines import create_postgres_engine, create_sqlite_engine
-from tallystick.services.db.errors import get_sqlstate, postgres_error_message, sqlite_error_message
-from tallystick.services.db.network_filesystems import detect_network_file_system
 from tallystick.services.personal_data import postgres_scrub
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES, missing_database_message
 from tallystick.services.personal_data.person_keys import KEY_DATABASE_INFO, KEYS, PEOPLE
+from tallystick.services.sql.batches import VALUES_PER_QUERY_MAX
+from tallystick.services.sql.engines import create_postgres_engine, create_sqlite_engine
+from tallystick.services.sql.errors import (
+    get_sqlstate,
+    postgres_error_message,
+    sqlite_error_message,
+)
+from tallystick.services.sql.network_filesystems import detect_network_file_system
 
 T = TypeVar("T")
 

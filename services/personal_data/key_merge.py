@@ -13,7 +13,6 @@ from typing import Any
 from sqlalchemy import Connection, StaticPool, Table, create_engine, delete, insert, select, update
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.db.batches import batched
 from tallystick.services.personal_data import person_keys
 from tallystick.services.personal_data.key_database import KeyDatabase
 from tallystick.services.personal_data.key_upgrade import FORMAT, initialize, pair_with_store
@@ -28,6 +27,7 @@ from tallystick.services.personal_data.person_keys import (
     SECRETS,
     STORES,
 )
+from tallystick.services.sql.batches import batched
 
 
 @contextmanager

@@ -33,8 +33,6 @@ from tallystick.common.errors import invariant
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.db.batches import batched
-from tallystick.services.db.changes import Topic, announce
 from tallystick.services.personal_data.authors import resolve_pseudonyms
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
@@ -46,6 +44,8 @@ from tallystick.services.personal_data.payee_conflicts import PayeeConflict, pla
 from tallystick.services.personal_data.payee_entry import Payee, bic_identifier
 from tallystick.services.personal_data.tables import NUMBER, STORE, link_records, relink_record
 from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.changes import Topic, announce
 
 KIND: Final = "payee"
 """The record kind of the links between entries and their data subjects."""

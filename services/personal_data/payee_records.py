@@ -5,8 +5,6 @@ from typing import Final
 
 from sqlalchemy import Connection, delete, select
 
-from tallystick.services.db.batches import batched
-from tallystick.services.db.changes import Topic, announce
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
     iban_identifier,
@@ -29,6 +27,8 @@ from tallystick.services.personal_data.record_kinds import (
 )
 from tallystick.services.personal_data.tables import find_linked_records, unlink_records
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.changes import Topic, announce
 
 RENEW_BATCH_SIZE: Final = 1_000
 """Number of entries whose search tokens are rewritten per transaction."""

@@ -29,9 +29,9 @@ from sqlalchemy import (
     update,
 )
 
-from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.identifier_cipher import IdentifierCipher
 from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, NUMBER_MARK
+from tallystick.services.sql.batches import batched
 
 KEY_BYTES: Final = 32
 ID_BYTES: Final = 16

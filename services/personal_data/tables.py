@@ -1,7 +1,7 @@
 """The store's tables that link records to data subjects and pair the store with its key database.
 
 Every table that Alembic manages belongs to `STORE`, and any change requires a migration in
-`services/books/database/store/migrations/versions`. The store's records can be decrypted with only
+`services/database/migrations/versions`. The store's records can be decrypted with only
 one key database. The store identifies it, so that records are never encrypted with new keys by
 mistake.
 """
@@ -25,9 +25,9 @@ from sqlalchemy import (
     select,
 )
 
-from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.batches import batched
 
 STORE: Final = MetaData()
 """Metadata of all store tables that Alembic manages."""

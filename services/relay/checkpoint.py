@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
+from tallystick.services.database.cursor import INDEX_MAX, LedgerPosition
 from tallystick.services.relay.errors import RelayMisconfigured
 
 KEY: Final = b"position"

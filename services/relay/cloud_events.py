@@ -19,7 +19,7 @@ from urllib.parse import quote
 import msgspec
 
 from tallystick.network.proofs.history_entries import Line, OutcomeFields, Party
-from tallystick.services.books.queries.pending_events import PendingEvent
+from tallystick.services.database.queries.pending_events import PendingEvent
 
 EVENT_TYPE: Final = "tallystick.entry.v1"
 """The CloudEvents type. Fields may be added; any other change requires a new version number."""

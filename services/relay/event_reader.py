@@ -2,7 +2,7 @@
 audience may not see.
 
 Each read scans a bounded number of payments across all banks, so it costs no more for a bank with
-few payments. `services.books.database.visibility` defines the visibility rules. Each entry is
+few payments. `services.database.visibility` defines the visibility rules. Each entry is
 filtered for its own account's side of the payment, because a consumer can read the whole topic.
 """
 
@@ -21,55 +21,58 @@ from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.reason_codes import BY_NUMBER
-from tallystick.services.books.database import view_models
-from tallystick.services.books.database.cursor import (
+from tallystick.services.database import view_models
+from tallystick.services.database.cursor import (
     INDEX_MAX,
     Cursor,
     LedgerPosition,
     decode_position,
     parse_position,
 )
-from tallystick.services.books.database.markers import is_marker_row
-from tallystick.services.books.database.network_check import check_network
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard_access import check_bank_on_shard
-from tallystick.services.books.database.store.customer_payments import load_hub_customers
-from tallystick.services.books.database.unknown_entries import (
-    STATUS_NAMES,
-    decode_known_findings,
-    decode_limit_findings,
-    known_row_condition,
-)
-from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.database.visibility import (
-    AML_REJECTION_REASONS,
-    VISIBLE_DETAILS,
-    PaymentDetail,
-    Viewer,
-    ViewerSide,
-)
-from tallystick.services.books.queries.gaps import stop_before_gap
-from tallystick.services.books.queries.index_ranges import (
+from tallystick.services.database.markers import is_marker_row
+from tallystick.services.database.network_check import check_network
+from tallystick.services.database.queries.gaps import stop_before_gap
+from tallystick.services.database.queries.index_ranges import (
     PAYEE,
     PAYER,
     bank_condition,
     payment_side_index_range,
     settled_condition,
 )
-from tallystick.services.books.queries.index_scan import PositionSpan
-from tallystick.services.books.queries.limit_findings import omit_screening, serialize_findings
-from tallystick.services.books.queries.name_lookup import assets_by_number, parties_by_number
-from tallystick.services.books.queries.payment_refs import find_refund_originals, get_request_hash
-from tallystick.services.books.queries.pending_events import (
+from tallystick.services.database.queries.index_scan import PositionSpan
+from tallystick.services.database.queries.limit_findings import omit_screening, serialize_findings
+from tallystick.services.database.queries.name_lookup import assets_by_number, parties_by_number
+from tallystick.services.database.queries.payment_refs import (
+    find_refund_originals,
+    get_request_hash,
+)
+from tallystick.services.database.queries.pending_events import (
     PAYMENT,
     PAYMENTS_ONLY,
     PendingEvent,
     list_pending_events,
 )
-from tallystick.services.books.queries.periods import get_block_time_ms
-from tallystick.services.books.queries.row_mapping import DETAILED_KINDS
-from tallystick.services.db.connections import Database
+from tallystick.services.database.queries.periods import get_block_time_ms
+from tallystick.services.database.queries.row_mapping import DETAILED_KINDS
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard_access import check_bank_on_shard
+from tallystick.services.database.store.customer_payments import load_hub_customers
+from tallystick.services.database.unknown_entries import (
+    STATUS_NAMES,
+    decode_known_findings,
+    decode_limit_findings,
+    known_row_condition,
+)
+from tallystick.services.database.view_models import AsOf
+from tallystick.services.database.visibility import (
+    AML_REJECTION_REASONS,
+    VISIBLE_DETAILS,
+    PaymentDetail,
+    Viewer,
+    ViewerSide,
+)
 from tallystick.services.relay.cloud_events import Entry, Event
+from tallystick.services.sql.connections import Database
 
 
 @dataclass(frozen=True, slots=True)

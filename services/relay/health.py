@@ -9,7 +9,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from tallystick.server.http.health_server import HealthServer
-from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.database.view_models import AsOf
 from tallystick.services.relay.publisher import RelayStatus
 
 Reading = tuple[str, str, Callable[[RelayStatus], float]]

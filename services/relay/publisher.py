@@ -16,13 +16,13 @@ from typing import Final, Protocol
 import structlog
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.app.retries import retry_until_success, sleep_unless_stopped
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.view_models import AsOf
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Message, common_headers, encode_event
 from tallystick.services.relay.errors import KafkaUnavailable
 from tallystick.services.relay.event_reader import EventBatch
+from tallystick.services.runtime.retries import retry_until_success, sleep_unless_stopped
 
 PAYMENTS_MAX: Final = 2_000
 """Maximum number of payments per transaction: at most 4,000 events, or about 4 MB."""

@@ -22,9 +22,6 @@ from tallystick.server.process.supervisor import (
     run_service,
     tune_garbage_collector,
 )
-from tallystick.services.books.app.reader import open_books_reader
-from tallystick.services.books.config import load_config as load_books
-from tallystick.services.db.leases import Lease
 from tallystick.services.relay.checkpoint import RelayIdentity
 from tallystick.services.relay.cloud_events import format_event_source
 from tallystick.services.relay.config import RelayConfig
@@ -33,6 +30,9 @@ from tallystick.services.relay.event_reader import BooksSource, EventFilter
 from tallystick.services.relay.health import RelayHttpServer
 from tallystick.services.relay.kafka_producer import KafkaTopic
 from tallystick.services.relay.publisher import NOT_STARTED, Relay, RelayStatus
+from tallystick.services.runtime.books_config import load_config as load_books
+from tallystick.services.runtime.books_database import open_books_reader
+from tallystick.services.sql.leases import Lease
 
 EXIT_REPLACED: Final = 70
 """Exit code that prevents an automatic restart, as for a halted node. Otherwise two relays would

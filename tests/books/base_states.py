@@ -15,12 +15,12 @@ from tallystick.network.proofs.trust import Trust
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.api.base_state import STATE_TABLES, convert_state_rows
-from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.feed_source import BankFeed
 from tallystick.services.books.sync.gap_filler import GapFiller
 from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
+from tallystick.services.database.read_snapshot import Books
 from tests.books.block_ranges import build_range_response
 from tests.books.feeds import FeedNetwork
 from tests.books.ledgers import FakeLedger

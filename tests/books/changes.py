@@ -3,8 +3,8 @@
 import asyncio
 
 from localnet.waiting import TIMEOUT_S, wait_until_async
-from tallystick.services.db.changes import FALLBACK_S, Topic, Watch, announce
-from tallystick.services.db.leases import Lease
+from tallystick.services.sql.changes import FALLBACK_S, Topic, Watch, announce
+from tallystick.services.sql.leases import Lease
 from tests.work_counts import count_work
 
 

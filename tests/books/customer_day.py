@@ -1,8 +1,8 @@
 """A day on which several customers pay and are paid through one settlement account."""
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.compliance.holds.queries import query_held_payments
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.holds import query_held_payments
+from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
     ListMatch,
     ScreenedParty,

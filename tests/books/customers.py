@@ -1,8 +1,8 @@
 """A books database with two customers, for tests of erasure, separation and backup."""
 
-from tallystick.services.books.database.store import notes, payment_references
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
+from tallystick.services.database.store import notes, payment_references
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.identifiers import (
     iban_identifier,
     ledger_account_identifier,

@@ -23,14 +23,14 @@ from tallystick.network.wire.ids import NodeId
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.sync.ledger_reader import LedgerReader
 from tallystick.node.runtime.read_signer import ReadSigner
-from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.index.certified_block import VerifiedRange, blocks_from_page
-from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.feed_source import BankFeed
 from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.node_selection import NodeSelector
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.certified_block import VerifiedRange, blocks_from_page
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.shard import record_or_check_shard
+from tallystick.services.sql.connections import Database
 from tests.sim.crypto import Signer, VoteKeys
 
 KEYS = VoteKeys(16, real=True)

@@ -10,8 +10,8 @@ from sqlalchemy import Connection, delete, insert
 
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.transactions import Ruling
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.store.fraud_tables import (
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.tables.fraud import (
     HEALTH,
     NOTICES,
     VERDICT_HISTORY,

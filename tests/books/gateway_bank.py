@@ -13,20 +13,20 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, NewRole, Subject
 from tallystick.network.wire.transactions.controls import Assessment
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     outgoing_request_key,
 )
-from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.tables.gateway import GATEWAY
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
 from tallystick.services.iso.reports.message_source import GatewayMessages
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, State
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.stored_messages import encrypt_messages
-from tallystick.services.iso.store.tables import GATEWAY
 from tests.books.hit_bank import DAY_MS, HitBank, open_hit_bank
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document

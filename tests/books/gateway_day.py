@@ -11,6 +11,7 @@ from sqlalchemy import insert
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import derive_payment_id
+from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, MessageAcknowledgement
 from tallystick.services.iso.messages.payment_status import (
     encode_refusal_note,
@@ -19,7 +20,6 @@ from tallystick.services.iso.messages.payment_status import (
 from tallystick.services.iso.reports.message_source import GatewayMessages
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.stored_messages import encrypt_messages
-from tallystick.services.iso.store.tables import GATEWAY
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.page_client import PagesHarness
 from tests.books.queues import MILLION, QueueScenario

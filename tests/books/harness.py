@@ -26,18 +26,18 @@ from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BooksDependencies
 from tallystick.services.books.app.api import ERROR_STYLE, RETRY_ADVICE, make_books_app
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.index.block_store.block_ranges import store_ranges
-from tallystick.services.books.index.incoming_findings import (
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.database.blocks.block_ranges import store_ranges
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.incoming_findings import (
     read_proven_height,
     store_feed_findings,
 )
-from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.shard import record_or_check_shard
 from tallystick.services.personal_data.tables import pair_with_key_database
+from tallystick.services.sql.connections import open_database
 from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.feeds import list_feed_ranges
 from tests.books.keys import create_vault

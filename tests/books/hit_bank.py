@@ -9,8 +9,8 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.controls.pages import USAGE
+from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.fraud.screening.enforcement import Control, HitEnforcement
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list

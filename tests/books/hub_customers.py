@@ -19,16 +19,16 @@ from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import ChangePolicy, LinkCustomer, NewRole, Payment
 from tallystick.network.wire.transactions.controls import LimitRow, LimitSet
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
-from tallystick.services.books.compliance.cases.filing import file_alerts
-from tallystick.services.books.database.store.customer_payments import (
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.database.blocks.block_ranges import store_ranges
+from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
 )
-from tallystick.services.books.database.visibility import Officer, Viewer, require_officer
-from tallystick.services.books.index.block_store.block_ranges import store_ranges
-from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.gateway import GATEWAY
+from tallystick.services.database.visibility import Officer, Viewer, require_officer
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.profile_snapshot import load_state, save_state
@@ -45,7 +45,7 @@ from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.customers import identify_customers
 from tallystick.services.iso.store.interbank_store import Key, NewMessage, Side, State
 from tallystick.services.iso.store.stored_messages import encrypt_messages
-from tallystick.services.iso.store.tables import GATEWAY
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger, make_test_genesis

@@ -52,15 +52,15 @@ from tallystick.node.core.ledger.block_record import BlockRecord, BlockRecord2
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.storage.memory_store import MemoryStore
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.index.block_store.block_ranges import store_ranges
-from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.block_ranges import store_ranges
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.shard import record_or_check_shard
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 from tests.books.migrated_schema import migrate_from_template
 from tests.decision_fields import payment_fields
 from tests.sim.crypto import TransactionSigner, VoteKeys, derive_spend_public_key

@@ -4,7 +4,7 @@ from functools import cache
 
 from sqlalchemy import Connection, create_engine, inspect
 
-from tallystick.services.books.database.store.migration_runner import VERSION_TABLE, migrate
+from tallystick.services.database.migration_runner import VERSION_TABLE, migrate
 
 
 def migrate_from_template(connection: Connection) -> None:

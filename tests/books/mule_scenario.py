@@ -8,16 +8,16 @@ from msgspec.structs import replace
 from sqlalchemy import Connection
 
 from tallystick.network.proofs.receipts import Outcome
-from tallystick.services.books.compliance.alerts.store import (
+from tallystick.services.compliance.alerts import (
     AlertDetails,
     AlertSide,
     AlertSource,
     NewAlert,
     raise_alerts,
 )
-from tallystick.services.books.compliance.screening.hits import ScreenedParty, add_hit
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.visibility import Officer, Viewer
+from tallystick.services.compliance.screening.hits import ScreenedParty, add_hit
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.visibility import Officer, Viewer
 from tallystick.services.personal_data.vault import Vault
 from tests.books.held_payment_scenario import people_decide
 from tests.books.ledgers import (

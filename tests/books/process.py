@@ -11,7 +11,7 @@ from tallystick.testing import RunningNetwork
 _FOLLOWER_SCRIPT = """
 import asyncio, sys
 from pathlib import Path
-from tallystick.services.books.config import load_config
+from tallystick.services.runtime.books_config import load_config
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.books.app.processes import open_books
 

@@ -14,8 +14,8 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, NewRole, Subject
 from tallystick.network.wire.transactions.controls import POSSIBLE_MATCH, Assessment, LimitSet
-from tallystick.services.books.compliance.screening.requests import add_requests
-from tallystick.services.books.database.time_zones import UTC
+from tallystick.services.compliance.screening.requests import add_requests
+from tallystick.services.database.time_zones import UTC
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.delivery.outbox import Outbox

@@ -32,7 +32,7 @@ from tallystick.network.wire.transactions.controls import (
     RestrictionFlag,
 )
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
-from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.database.cursor import LedgerPosition
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, AccountHolder, FakeLedger
 
 CUSTOMER: Final = b"c" * 32

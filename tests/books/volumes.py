@@ -23,13 +23,13 @@ from tallystick.network.wire.genesis import Genesis, account_id, chain_of, genes
 from tallystick.network.wire.ids import AccountId, Link, ParticipantId, PaymentId
 from tallystick.network.wire.transactions import Issue, OpenAccount, Transfer, Witness
 from tallystick.network.wire.transactions.codec import TRANSACTION
-from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.books.index.projection.table_generations import (
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.generations.table_generations import (
     initialize_books,
     read_generation_state,
 )
-from tallystick.services.db.connections import open_database
+from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import START_MS, make_test_genesis
 
 PAYMENTS_PER_BLOCK: Final = 500

@@ -21,7 +21,7 @@ from localnet.waiting import TIMEOUT_S, wait_until
 from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.cursor import LedgerPosition, parse_position
 from tallystick.services.relay.cloud_events import common_headers, encode_event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.testing import free_base_port

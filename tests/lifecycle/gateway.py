@@ -12,13 +12,13 @@ from typing import ClassVar
 from localnet.gateway import LocalGateway
 from localnet.waiting import wait_until_async
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.app.reader import open_books
-from tallystick.services.books.config import load_config
-from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.sync.block_follower import follow
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import load_config
+from tallystick.services.runtime.books_database import open_books
 from tests.e2e.gateway.stepped_gateway import build_message, run_gateway
 from tests.lifecycle.harness import PAYER_BANK, LifecycleHarness
 from tests.lifecycle.histories import ASSET

@@ -20,9 +20,9 @@ from tallystick.__main__ import app
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.app.reader import open_books
-from tallystick.services.books.config import load_config
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.runtime.books_config import load_config
+from tallystick.services.runtime.books_database import open_books
 from tallystick.wallet.blocking import BlockingWallet
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.keys.signers import Signer

@@ -27,9 +27,9 @@ from tallystick.__main__ import app
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
 from tallystick.network.proofs.statement_file import compute_asset_totals
 from tallystick.network.proofs.statement_verifier import verify_statement
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.index.account_proofs import enable_proofs, store_proof
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.time_zones import load_time_zone
 from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.wallet.history import entries as sdk

@@ -8,8 +8,8 @@ from localnet.production import ProductionNetwork
 from localnet.production_approvals import find_approval
 from localnet.production_bank import ProductionBank
 from localnet.waiting import TIMEOUT_S, wait_until
-from tallystick.services.books.config import load_config
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import load_config
 from tests.production.pages import sign_in
 
 NAME = "Wilhelmina Strootman"

@@ -9,9 +9,9 @@ from sqlalchemy import update
 from localnet.payment_hub import Status
 from localnet.waiting import wait_until
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.screening.tables import HITS, STOPPED
-from tallystick.services.db.changes import Topic, change_rows
+from tallystick.services.database.tables.screening import HITS, STOPPED
 from tallystick.services.fraud.config import load_config, query_books
+from tallystick.services.sql.changes import Topic, change_rows
 from tallystick.wallet.core import approvals
 from tallystick.wallet.errors import WalletError
 from tests.production.cases import decide, find_open_hit, hold_back, read_blocked_minor

@@ -15,9 +15,9 @@ from localnet.waiting import TIMEOUT_S, wait_until
 from tallystick import BlockingWallet, LocalSigner
 from tallystick.common.address import HostPort
 from tallystick.network.transport.https_client import HttpsClient, pinned_tls_context
-from tallystick.services.books.config import load_config as load_books_config
 from tallystick.services.fraud.config import load_config as load_fraud_config
 from tallystick.services.iso.config import load_config as load_gateway_config
+from tallystick.services.runtime.books_config import load_config as load_books_config
 
 
 def fetch_root_balance(bank: ProductionBank) -> int:

@@ -19,15 +19,15 @@ from tallystick.services.books.app.api import make_books_app
 from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.web3_route import ETHEREUM
-from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.web.login_methods import TokenSignIn
-from tallystick.services.db.connections import open_database
+from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.fraud import http as fraud
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.api import GatewayApiDependencies, make_iso_app
 from tallystick.services.relay import health as relay
 from tallystick.services.relay.publisher import RelayStatus as RelayProgress
+from tallystick.services.sql.connections import open_database
 from tests.books.fraud_alert_scenario import build_fraud_alert_scenario
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, CEDAR

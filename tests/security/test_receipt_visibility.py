@@ -11,8 +11,8 @@ from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.verifier import verify_receipt
 from tallystick.services.books.api.dependencies import build_viewer
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.visibility import Viewer
 from tests.books.harness import BooksHarness
 from tests.books.held_payment_scenario import people_decide
 from tests.books.ledgers import (

@@ -22,12 +22,12 @@ from localnet.waiting import wait_until
 from servers.kafka import Broker, start_broker
 from servers.server_folder import ServerDirectory
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
+from tallystick.services.sql.connections import open_database
 from tallystick.testing import free_base_port
 from tests.books.ledgers import FakeLedger, build_random_ledger
 from tests.books.process import start_process, stop_process

@@ -19,13 +19,13 @@ from localnet.waiting import wait_until, wait_until_async
 from servers import patroni
 from servers.patroni import PatroniCluster
 from servers.server_folder import ServerDirectory
-from tallystick.services.books.config import load_config
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.store.tables import REFERENCES
-from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.sync.block_follower import follow
-from tallystick.services.db.connections import Database, SqliteDatabase, open_database
-from tallystick.services.db.postgres_hosts import connect
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.database.tables.user_data import REFERENCES
+from tallystick.services.runtime.books_config import load_config
+from tallystick.services.sql.connections import Database, SqliteDatabase, open_database
+from tallystick.services.sql.postgres_hosts import connect
 from tallystick.testing import RunningNetwork, free_base_port, running_network
 from tests.books.process import BooksProcess
 from tests.services.bank import Bank

@@ -22,14 +22,14 @@ from tallystick.network.wire.errors import Refused
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_address import RedisAddress, redis_address
 from tallystick.server.ratelimit.redis_quotas import LEASE_S, QuotaLeases, RedisCounter
-from tallystick.services.books.database.cache.factory import create_cache_cipher
-from tallystick.services.books.database.cache.local_cache import CacheMetrics, QueryCache
-from tallystick.services.books.database.cache.redis_cache import RedisCache
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_history import history, read_balances
-from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.cache.factory import create_cache_cipher
+from tallystick.services.database.cache.local_cache import CacheMetrics, QueryCache
+from tallystick.services.database.cache.redis_cache import RedisCache
+from tallystick.services.database.queries.account_history import history, read_balances
+from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import open_database
 from tallystick.testing import free_base_port
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger, load_books
 

@@ -17,7 +17,7 @@ ALLOWED = (
     # The directories.
     "network/wire/bank_directory.py",
     "js/src/banks.js",
-    "services/books/index/projection/table_generations.py",
+    "services/database/generations/table_generations.py",
     # Creating a network.
     "cli/bootstrap/commands.py",
     "deploy/local_network/foreground.py",

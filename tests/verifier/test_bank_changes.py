@@ -4,8 +4,8 @@ from pathlib import Path
 
 from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.index.block_store.receipts import build_receipt_at
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.blocks.receipts import build_receipt_at
+from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import load_books
 from tests.books.member_banks import ELM, ELM_NAME, key_fields, shared_bank_scenario
 from tests.verifier.js_verifier import JsVerifier, encode_base64, genesis_request

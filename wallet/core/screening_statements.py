@@ -1,7 +1,7 @@
 """The statements with which reviewers sign screening decisions, as EIP-712 typed data.
 
 A statement says in words what is decided, and ends with a reference that makes it valid only once,
-at one bank (`services.books.compliance.screening.policy`).
+at one bank (`services.compliance.screening.policy`).
 """
 
 from operator import itemgetter

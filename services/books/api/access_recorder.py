@@ -7,15 +7,15 @@ import structlog
 from aiohttp import web
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.access_log import (
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.store.access_log import (
     Access,
     AccessAction,
     append_access_log_entry,
 )
-from tallystick.services.books.database.store.case_tables import OPERATOR
-from tallystick.services.books.database.store.fraud_dispositions import viewer_institution
-from tallystick.services.books.database.visibility import Viewer, get_user_name
+from tallystick.services.database.store.fraud_dispositions import viewer_institution
+from tallystick.services.database.tables.cases import OPERATOR
+from tallystick.services.database.visibility import Viewer, get_user_name
 from tallystick.services.personal_data.authors import pseudonymize_subject
 
 REPEAT_MS: Final = 5 * 60_000

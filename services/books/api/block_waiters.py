@@ -18,10 +18,10 @@ from tallystick.common.background_tasks import cancel_and_wait, start_background
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.read_snapshot import POLL_S, WAIT_S, Books, ReadSnapshot
-from tallystick.services.books.queries.payments import find_affected_accounts
-from tallystick.services.db.changes import Topic
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.payments import find_affected_accounts
+from tallystick.services.database.read_snapshot import POLL_S, WAIT_S, Books, ReadSnapshot
+from tallystick.services.sql.changes import Topic
 
 P = ParamSpec("P")
 T = TypeVar("T")

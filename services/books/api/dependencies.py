@@ -17,11 +17,11 @@ from tallystick.server.http.middleware import PRINCIPAL
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.query_parameters import parse_min_height
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.time_zones import UTC
-from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.name_lookup import UnknownAccount
+from tallystick.services.database.queries.name_lookup import UnknownAccount
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.time_zones import UTC
+from tallystick.services.database.view_models import AsOf
+from tallystick.services.database.visibility import Viewer
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -17,7 +17,7 @@ from tallystick.network.proofs.history_entries import (
     openapi_enum,
 )
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
-from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.database.view_models import AsOf
 
 KindName: TypeAlias = Annotated[
     str, openapi_enum(*map(str.lower, ALL_KIND_NAMES.values()), "unknown")

@@ -14,7 +14,7 @@ from pydantic import BaseModel
 
 from tallystick.services.books.api.serializers import encode_compact_json
 from tallystick.services.books.api.serializers import serialize_as_of as as_of_document
-from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.database.view_models import AsOf
 
 HEIGHT_HEADER: Final = "Tallystick-Height"
 PRIVATE_CACHE_CONTROL: Final = "private, no-cache"

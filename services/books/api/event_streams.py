@@ -42,10 +42,7 @@ from tallystick.services.books.api.events import (
     encode_event_page,
     read_events_after,
 )
-from tallystick.services.books.api.query_parameters import (
-    parse_min_height,
-    parse_stream_position,
-)
+from tallystick.services.books.api.query_parameters import parse_min_height, parse_stream_position
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
     ACCOUNT_REFUSALS,
@@ -53,9 +50,9 @@ from tallystick.services.books.api.route_terms import (
     READERS,
     SEARCH_REFUSALS,
 )
-from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, LedgerPosition
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.pending_events import PAYMENT, parse_event_kinds
+from tallystick.services.database.cursor import INDEX_MAX, Cursor, LedgerPosition
+from tallystick.services.database.queries.pending_events import PAYMENT, parse_event_kinds
+from tallystick.services.database.read_snapshot import ReadSnapshot
 
 LAST_EVENT_ID: Final = "Last-Event-ID"
 EVENT_STREAM_TYPE: Final = "text/event-stream"

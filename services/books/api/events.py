@@ -12,27 +12,27 @@ from tallystick.network.proofs.json_format import receipt_to_document
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.serializers import encode_compact_json, serialize_history_entry
-from tallystick.services.books.database.cursor import INDEX_MAX, Cursor, LedgerPosition
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.shard_access import require_viewer_on_shard
-from tallystick.services.books.database.unknown_entries import UnknownStatus
-from tallystick.services.books.database.view_models import Line, Page
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.gaps import stop_before_gap
-from tallystick.services.books.queries.index_scan import PositionSpan
-from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.payments import list_entries
-from tallystick.services.books.queries.pending import party_condition
-from tallystick.services.books.queries.pending_events import (
+from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.cursor import INDEX_MAX, Cursor, LedgerPosition
+from tallystick.services.database.queries.account_history import history
+from tallystick.services.database.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.database.queries.gaps import stop_before_gap
+from tallystick.services.database.queries.index_scan import PositionSpan
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.queries.payments import list_entries
+from tallystick.services.database.queries.pending import party_condition
+from tallystick.services.database.queries.pending_events import (
     PAYMENT,
     PAYMENTS_ONLY,
     PendingEvent,
     list_pending_events,
 )
-from tallystick.services.books.queries.receipt_redaction import redact_receipt
+from tallystick.services.database.queries.receipt_redaction import redact_receipt
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.shard_access import require_viewer_on_shard
+from tallystick.services.database.unknown_entries import UnknownStatus
+from tallystick.services.database.view_models import Line, Page
+from tallystick.services.database.visibility import Viewer
 
 
 def read_events_after(

@@ -16,7 +16,7 @@ from aiohttp import web
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.errors import bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import (
+from tallystick.services.database.cursor import (
     HEIGHT_MAX,
     INDEX_MAX,
     Cursor,
@@ -24,13 +24,13 @@ from tallystick.services.books.database.cursor import (
     parse_cursor,
     parse_position,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.periods import (
+from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.queries.periods import (
     find_height_at,
     parse_named_period,
     resolve_period,
 )
+from tallystick.services.database.read_snapshot import ReadSnapshot
 
 MIN_HEIGHT: Final = "min_height"
 MIN_HEIGHT_HEADER: Final = "Tallystick-Min-Height"

@@ -20,7 +20,7 @@ from tallystick.services.books.api.query_parameters import read_query_params
 from tallystick.services.books.api.serializers import encode_compact_json
 from tallystick.services.books.api.shard_routing import ShardScope, require_route_on_shard
 from tallystick.services.books.api.struct_models import derive_model
-from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.database.store.access_log import AccessAction
 
 QUERY: Final[web.RequestKey[dict[str, str]]] = web.RequestKey("query", dict)
 """The non-empty query parameters of a request, checked against its route's declaration."""

@@ -16,7 +16,7 @@ from tallystick.server.http.schemas import Hex
 from tallystick.services.books.api import documents
 from tallystick.services.books.api.struct_models import Model as Model  # noqa: PLC0414
 from tallystick.services.books.api.struct_models import derived_from, optional_field
-from tallystick.services.books.database import view_models
+from tallystick.services.database import view_models
 
 Minor: TypeAlias = Annotated[str, StringConstraints(pattern=r"^-?[0-9]{1,38}$")]
 PlaceText: TypeAlias = Annotated[str, StringConstraints(pattern=r"^[0-9]{1,13}-[0-9]{1,7}$")]

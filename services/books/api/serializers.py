@@ -18,14 +18,14 @@ from tallystick.network.proofs import history_entries, receipts
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.transactions.codec import ALL_KIND_NAMES
 from tallystick.services.books.api import documents, schemas
-from tallystick.services.books.database import view_models
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.unknown_entries import STATUS_NAMES
-from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
-from tallystick.services.books.queries.entry_advice import advice_for_entry
-from tallystick.services.books.queries.limit_findings import serialize_findings
-from tallystick.services.books.queries.message_details import message_asset
-from tallystick.services.books.queries.statements import Turnover
+from tallystick.services.database import view_models
+from tallystick.services.database.blocks.decoded_transactions import INSTRUCTION
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.entry_advice import advice_for_entry
+from tallystick.services.database.queries.limit_findings import serialize_findings
+from tallystick.services.database.queries.message_details import message_asset
+from tallystick.services.database.queries.statements import Turnover
+from tallystick.services.database.unknown_entries import STATUS_NAMES
 
 D = TypeVar("D", bound=Struct)
 

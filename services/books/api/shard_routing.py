@@ -25,14 +25,14 @@ from tallystick.services.books.api.query_parameters import (
     parse_int_param,
     parse_min_height,
 )
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard_access import (
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard_access import (
     find_foreign_bank,
     require_bank,
     require_viewer_on_shard,
 )
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.database.visibility import Viewer
 
 
 class ShardScope(Enum):

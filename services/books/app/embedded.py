@@ -16,15 +16,15 @@ from sqlalchemy import select
 from tallystick.common.background_tasks import start_background_task
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.app.http_server import BooksServer, build_books_server
-from tallystick.services.books.app.reader import open_books
-from tallystick.services.books.config import load_config
-from tallystick.services.books.database.payment_messages import MessageSource
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.read_snapshot import POLL_S
 from tallystick.services.books.statements.historical_proofs.jobs import run_proof_jobs
 from tallystick.services.books.sync.block_follower import follow
-from tallystick.services.db.changes import Topic
-from tallystick.services.db.connections import Database
+from tallystick.services.database.payment_messages import MessageSource
+from tallystick.services.database.read_snapshot import POLL_S
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.runtime.books_config import load_config
+from tallystick.services.runtime.books_database import open_books
+from tallystick.services.sql.changes import Topic
+from tallystick.services.sql.connections import Database
 
 LAG_S_MAX: Final = 20.0
 """Maximum wait for a block to be indexed. Far longer than the lag on a busy machine."""

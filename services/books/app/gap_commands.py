@@ -9,13 +9,13 @@ from typing import Final
 import structlog
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.gap_tables import Gap
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.index.block_store.block_ranges import load_validator_set_changes
 from tallystick.services.books.sync.exported_blocks import ExportedBlocks
 from tallystick.services.books.sync.gap_filler import create_gap_filler
 from tallystick.services.books.sync.node_client import NodeConnections, load_network_file
+from tallystick.services.database.blocks.block_ranges import load_validator_set_changes
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.gaps import Gap
+from tallystick.services.runtime.books_config import BooksConfig
 
 FAILURES_MAX: Final = 3
 """Failed requests to each node after which the command gives up, because an operator is waiting."""

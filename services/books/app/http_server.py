@@ -17,13 +17,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.network.wire.genesis import Genesis, chain_of, genesis_hash
 from tallystick.network.wire.ids import AccountId
-from tallystick.network.wire.transactions import (
-    Issue,
-    Redeem,
-    Seize,
-    Transaction,
-    Transfer,
-)
+from tallystick.network.wire.transactions import Issue, Redeem, Seize, Transaction, Transfer
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.server.http.expiry_monitor import (
     install_expiry_monitor,
@@ -38,11 +32,7 @@ from tallystick.server.ratelimit.settings import build_rate_limits
 from tallystick.services.books.api import bounds
 from tallystick.services.books.api.block_waiters import BlockWatcher
 from tallystick.services.books.api.dependencies import BOOKS, BooksDependencies, build_viewer
-from tallystick.services.books.app.api import (
-    build_middleware_dependencies,
-    make_books_app,
-)
-from tallystick.services.books.app.credentials import load_credentials
+from tallystick.services.books.app.api import build_middleware_dependencies, make_books_app
 from tallystick.services.books.app.pages import register_pages
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.web3_route import ETHEREUM
@@ -50,24 +40,25 @@ from tallystick.services.books.backup.key_reconciliation import (
     check_keys_at_startup,
     prepare_databases,
 )
-from tallystick.services.books.compliance.cases.filing import run_alert_filing_loop
 from tallystick.services.books.compliance.controls.node_limits import UsageReader
 from tallystick.services.books.compliance.controls.pages import USAGE
-from tallystick.services.books.compliance.restores.witness import RestoreWitness
-from tallystick.services.books.config import BooksConfig, load_network
-from tallystick.services.books.database.cache.factory import open_query_cache
-from tallystick.services.books.database.payment_messages import MessageSource
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.database.store.migration_runner import check_migration_allowed
-from tallystick.services.books.database.time_zones import load_time_zone
-from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, AccountKeys
 from tallystick.services.books.people.settlement_lookup import SettlementAccountReader
 from tallystick.services.books.web.login_methods import TokenSignIn
 from tallystick.services.books.web.oidc_login import OidcSignIn
-from tallystick.services.db.connections import Database, write_when_reachable
+from tallystick.services.compliance.cases.filing import run_alert_filing_loop
+from tallystick.services.compliance.restores.witness import RestoreWitness
+from tallystick.services.database.cache.factory import open_query_cache
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.migration_runner import check_migration_allowed
+from tallystick.services.database.payment_messages import MessageSource
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.shard import record_or_check_shard
+from tallystick.services.database.time_zones import load_time_zone
 from tallystick.services.personal_data.vault import Vault, open_vault
+from tallystick.services.runtime.books_config import BooksConfig, load_network
+from tallystick.services.runtime.client_credentials import load_credentials
+from tallystick.services.sql.connections import Database, write_when_reachable
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Outcome

@@ -13,18 +13,15 @@ from tallystick.server.http import middleware
 from tallystick.server.http.route import Handler, add_endpoints
 from tallystick.services.books.api.access_recorder import AccessRecorder
 from tallystick.services.books.app.work import load_work
-from tallystick.services.books.compliance import hold_review
 from tallystick.services.books.compliance import overview as compliance
 from tallystick.services.books.compliance.cases import access_log_pages as access_log
 from tallystick.services.books.compliance.cases import blocked_amount_pages as blocked_amounts
 from tallystick.services.books.compliance.cases import customer_pages as customers
 from tallystick.services.books.compliance.cases import pages as cases
-from tallystick.services.books.compliance.cases.pending_payments import list_payment_hits
 from tallystick.services.books.compliance.controls import list_pages as control_lists
 from tallystick.services.books.compliance.controls import pages as account_controls
 from tallystick.services.books.compliance.fraud_alerts import pages as fraud_alerts
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.time_zones import load_time_zone
+from tallystick.services.books.compliance.holds import pages as hold_review
 from tallystick.services.books.governance import pages as limits_and_roles
 from tallystick.services.books.history import account_detail, account_list, downloads, search
 from tallystick.services.books.history import pages as payments
@@ -60,6 +57,9 @@ from tallystick.services.books.web.request_context import (
 )
 from tallystick.services.books.web.sessions import Sessions
 from tallystick.services.books.web.templating import SECURITY_HEADERS, PageRenderer
+from tallystick.services.compliance.cases.pending_payments import list_payment_hits
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.time_zones import load_time_zone
 
 _SITE_PAGES: Final = PageTable()
 

@@ -28,11 +28,6 @@ from tallystick.server.process.supervisor import (
     run_process,
     run_service,
 )
-from tallystick.services.books.app.reader import open_books
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.payment_messages import MessageSource
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.time_zones import load_time_zone
 from tallystick.services.books.statements.historical_proofs.jobs import (
     NOT_ON_FEED_MESSAGE,
     add_proof_job,
@@ -41,6 +36,11 @@ from tallystick.services.books.statements.historical_proofs.jobs import (
     run_proof_jobs,
 )
 from tallystick.services.books.statements.proofs import resolve_proof_heights
+from tallystick.services.database.payment_messages import MessageSource
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.time_zones import load_time_zone
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.runtime.books_database import open_books
 
 RESTART_DELAY_S: Final = 0.5
 """Initial delay before restarting the follower.
@@ -168,9 +168,9 @@ def run_rebuild(
 
     `progress` is called with the height reached and the target height.
     """
-    from tallystick.services.books.database.shard import resolve_configured_shard
     from tallystick.services.books.sync.node_history import open_history
     from tallystick.services.books.sync.resharding import rebuild_for_shard
+    from tallystick.services.database.shard import resolve_configured_shard
     from tallystick.wallet.transport.network_file import NetworkFile
 
     configure_logging(config.name, config.log_level)

@@ -30,18 +30,18 @@ from tallystick.services.books.api.event_streams import STREAMS
 from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import READERS
 from tallystick.services.books.api.shard_routing import ShardScope
-from tallystick.services.books.compliance.holds.queries import count_expiring_holds
-from tallystick.services.books.database import view_models
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.backup_status import read_backup_status
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.bank_history import load_bank_history
-from tallystick.services.books.queries.control_warnings import list_control_warnings
-from tallystick.services.books.queries.governance_changes import get_current_roles
-from tallystick.services.books.queries.network_status import list_open_alerts
 from tallystick.services.books.sync.alerts import BooksAlertKind
 from tallystick.services.books.webhooks.subscriptions import count_abandoned_deliveries
-from tallystick.services.db.connections import Database, SqliteDatabase
+from tallystick.services.compliance.holds import count_expiring_holds
+from tallystick.services.database import view_models
+from tallystick.services.database.queries.bank_history import load_bank_history
+from tallystick.services.database.queries.control_warnings import list_control_warnings
+from tallystick.services.database.queries.governance_changes import get_current_roles
+from tallystick.services.database.queries.network_status import list_open_alerts
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.backup_status import read_backup_status
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import Database, SqliteDatabase
 
 ROUTES: Final = BooksRouteTable(shard=ShardScope.NETWORK)
 _ANY_AUTHENTICATED: Final = READERS | {Scope.SUBMIT, Scope.OPERATE}

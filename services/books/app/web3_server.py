@@ -41,17 +41,17 @@ from tallystick.services.books.api.bounds import CONNECTIONS_MAX, READY_LAG_MS
 from tallystick.services.books.api.dependencies import build_viewer
 from tallystick.services.books.api.query_parameters import parse_min_height
 from tallystick.services.books.app.api import build_middleware_dependencies
-from tallystick.services.books.app.credentials import load_credentials
-from tallystick.services.books.app.reader import open_books
 from tallystick.services.books.app.routes import ROUTES
 from tallystick.services.books.app.status_handlers import report_readiness
 from tallystick.services.books.app.web3_route import ETHEREUM, RPC_HANDLER
-from tallystick.services.books.config import BooksConfig, load_network
-from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.ethereum.subscriptions import OpenWebSockets, serve_websocket
-from tallystick.services.db.connections import Database
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.runtime.books_config import BooksConfig, load_network
+from tallystick.services.runtime.books_database import open_books
+from tallystick.services.runtime.client_credentials import load_credentials
+from tallystick.services.sql.connections import Database
 
 log = structlog.get_logger("tallystick.books")
 

@@ -9,34 +9,34 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import exists, func, or_, select
 
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.compliance.cases.pending_payments import find_pending_hits
-from tallystick.services.books.compliance.cases.queries import build_case_summaries, find_pseudonyms
-from tallystick.services.books.compliance.cases.seizures import find_cases_to_sign
-from tallystick.services.books.compliance.holds.queries import load_legs_at
-from tallystick.services.books.compliance.open_lifts import find_open_lifts
-from tallystick.services.books.compliance.screening.signed_log import list_proposals
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.case_tables import CASES
-from tallystick.services.books.database.visibility import ComplianceDetail, get_user_name
 from tallystick.services.books.payments.approval_pages import describe_approvals
-from tallystick.services.books.payments.approvals.queries import (
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.compliance.cases.pending_payments import find_pending_hits
+from tallystick.services.compliance.cases.queries import build_case_summaries, find_pseudonyms
+from tallystick.services.compliance.cases.seizures import find_cases_to_sign
+from tallystick.services.compliance.holds import load_legs_at
+from tallystick.services.compliance.open_lifts import find_open_lifts
+from tallystick.services.compliance.screening.signed_log import list_proposals
+from tallystick.services.database.queries.approvals import (
     ApprovalState,
     ApprovalView,
     list_approvals,
 )
-from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
-from tallystick.services.books.queries.index_ranges import bank_condition
-from tallystick.services.books.queries.name_lookup import lookup_account_number
-from tallystick.services.books.queries.payee_names import (
+from tallystick.services.database.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.database.queries.index_ranges import bank_condition
+from tallystick.services.database.queries.name_lookup import lookup_account_number
+from tallystick.services.database.queries.payee_names import (
     find_own_accounts,
     load_account_names,
     with_payee_names,
 )
-from tallystick.services.books.queries.reserved_funds import review_case_condition
-from tallystick.services.books.queries.versions import in_force_condition
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.reserved_funds import review_case_condition
+from tallystick.services.database.queries.versions import in_force_condition
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.cases import CASES
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tallystick.services.database.visibility import ComplianceDetail, get_user_name
 
 LISTED_MAX: Final = 5
 """Number of items of each kind on the home page, most urgent first."""

@@ -18,7 +18,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.services.books.backup import manifest
 from tallystick.services.books.backup.manifest import STORE_FILES, Manifest, hash_file
 from tallystick.services.books.backup.stores import BackupStore
-from tallystick.services.books.database.permanent_tables import GENERATIONS
+from tallystick.services.database.tables.permanent import GENERATIONS
 from tallystick.services.personal_data.key_database import KeyDatabase
 from tallystick.services.personal_data.key_merge import open_key_backup
 from tallystick.services.personal_data.key_upgrade import missing_database_message

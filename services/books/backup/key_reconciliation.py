@@ -24,16 +24,6 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.case_tables import CASES
-from tallystick.services.books.database.store.encryption import decode_person_ids
-from tallystick.services.books.database.store.migration_runner import migrate
-from tallystick.services.books.database.store.tables import APPROVALS, NOTES, REFERENCES, WEBHOOKS
-from tallystick.services.books.index.projection.table_generations import (
-    initialize_books,
-    read_generation_state,
-)
 from tallystick.services.books.people import erasure
 from tallystick.services.books.people.authorship import pseudonymize_plaintext_authors
 from tallystick.services.books.people.personal_records import KINDS
@@ -43,12 +33,22 @@ from tallystick.services.books.sync.alerts import (
     raise_alert,
     resolve_alert,
 )
-from tallystick.services.db.batches import batched
+from tallystick.services.database.generations.table_generations import (
+    initialize_books,
+    read_generation_state,
+)
+from tallystick.services.database.migration_runner import migrate
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.store.encryption import decode_person_ids
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.cases import CASES
+from tallystick.services.database.tables.user_data import APPROVALS, NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.personal_data import person_keys, tables
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.person_keys import STORES
 from tallystick.services.personal_data.record_kinds import DataSubject, RecordKind
 from tallystick.services.personal_data.vault import KEY_CACHE_S, PersonId, Vault
+from tallystick.services.sql.batches import batched
 
 SEARCHABLE_KINDS: Final = (*KINDS, PAYEE_RECORDS)
 """The kinds of records that have search tokens."""

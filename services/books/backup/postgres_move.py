@@ -16,29 +16,27 @@ from typing import Final
 from sqlalchemy import Connection, inspect, select
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.permanent_tables import GENERATIONS, PERMANENT_METADATA
-from tallystick.services.books.database.shard import load_shard, record_shard
-from tallystick.services.books.database.sql_views import create_views
-from tallystick.services.books.database.store.migration_runner import (
-    has_pending_migrations,
-    migrate,
-)
-from tallystick.services.books.database.tables import FORMAT, define_generation_tables
-from tallystick.services.books.index import account_proofs, node_status
+from tallystick.services.books.index import account_proofs
 from tallystick.services.books.statements.historical_proofs import jobs
 from tallystick.services.books.sync import progress
-from tallystick.services.db.leases import LEASES
-from tallystick.services.db.table_copy import (
+from tallystick.services.database import node_status
+from tallystick.services.database.generations.sql_views import create_views
+from tallystick.services.database.migration_runner import has_pending_migrations, migrate
+from tallystick.services.database.shard import load_shard, record_shard
+from tallystick.services.database.tables.ledger import FORMAT, define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS, PERMANENT_METADATA
+from tallystick.services.personal_data.key_database import PostgresKeyDatabase, read_store_secret
+from tallystick.services.personal_data.key_upgrade import is_paired_with
+from tallystick.services.personal_data.person_keys import KEYS
+from tallystick.services.personal_data.tables import KEYS_OF
+from tallystick.services.sql.leases import LEASES
+from tallystick.services.sql.table_copy import (
     copy_table,
     forbid_writes,
     match_tables,
     open_exclusively,
     verify_table,
 )
-from tallystick.services.personal_data.key_database import PostgresKeyDatabase, read_store_secret
-from tallystick.services.personal_data.key_upgrade import is_paired_with
-from tallystick.services.personal_data.person_keys import KEYS
-from tallystick.services.personal_data.tables import KEYS_OF
 
 _TABLE_MODULES: Final = account_proofs, node_status, jobs, progress
 """Importing these modules adds their tables to `PERMANENT_METADATA`."""

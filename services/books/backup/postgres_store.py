@@ -21,10 +21,10 @@ from sqlalchemy import Connection, text
 
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.services.books.backup.manifest import Engine
-from tallystick.services.db.postgres_tls import SYSTEM_AUTHORITIES
-from tallystick.services.db.session_monitor import MONITOR_NAME
 from tallystick.services.personal_data.key_database import PostgresKeyDatabase
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
+from tallystick.services.sql.postgres_tls import SYSTEM_AUTHORITIES
+from tallystick.services.sql.session_monitor import MONITOR_NAME
 
 T = TypeVar("T")
 

@@ -37,15 +37,15 @@ from tallystick.services.books.backup.screening_state import (
 )
 from tallystick.services.books.backup.sqlite_store import inherit_owner
 from tallystick.services.books.backup.stores import BackupStore, open_backup_store
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.tables import NOTES, REFERENCES, WEBHOOKS
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.user_data import NOTES, REFERENCES, WEBHOOKS
 from tallystick.services.personal_data.key_database import KeyDatabase, SqliteKeyDatabase
 from tallystick.services.personal_data.key_merge import merge_backup, open_key_backup
 from tallystick.services.personal_data.key_upgrade import is_paired_with
 from tallystick.services.personal_data.record_kinds import RecordKind
 from tallystick.services.personal_data.tables import ERASED, LINKS, fetch_erased_ids
 from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.connections import open_database
 
 
 @dataclass(frozen=True, slots=True)

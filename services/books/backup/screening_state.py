@@ -18,19 +18,19 @@ from msgspec import DecodeError
 from sqlalchemy import Connection, Select, Table, delete, insert, inspect, select, update
 
 from tallystick.common.clock import unix_ms
-from tallystick.services.books.compliance.alerts.store import AlertSource
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.compliance.restores.reopening import reopen_decisions
-from tallystick.services.books.compliance.screening.hits import update_settings
-from tallystick.services.books.compliance.screening.lists import (
+from tallystick.services.compliance.alerts import AlertSource
+from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.compliance.screening.hits import update_settings
+from tallystick.services.compliance.screening.lists import (
     ListVersion,
     activate_list,
     list_versions,
     load_list_content,
 )
-from tallystick.services.books.compliance.screening.policy import Policy
-from tallystick.services.books.compliance.screening.signed_log import read_policy
-from tallystick.services.books.compliance.screening.tables import (
+from tallystick.services.compliance.screening.policy import Policy
+from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.screening import (
     BLOCKED,
     HITS,
     LISTS,

@@ -22,8 +22,8 @@ from sqlalchemy.exc import DatabaseError
 from tallystick.common.atomic_files import sync_file, sync_folder
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.backup.manifest import Engine
-from tallystick.services.db.connections import BUSY_MS, restore_marker_path
-from tallystick.services.db.errors import sqlite_error_message
+from tallystick.services.sql.connections import BUSY_MS, restore_marker_path
+from tallystick.services.sql.errors import sqlite_error_message
 
 T = TypeVar("T")
 

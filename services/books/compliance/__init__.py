@@ -1,1 +1,1 @@
-"""Compliance: cases, alerts, screening hits, held payments, restrictions and limits."""
+"""The routes, pages and exports of `services.compliance`."""

@@ -10,13 +10,13 @@ from urllib.parse import urlencode
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import IndexedPayment, Page
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.payments import list_payments
 from tallystick.services.books.web.formatting import Day
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.queries.payments import list_payments
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import IndexedPayment, Page
+from tallystick.services.database.visibility import Viewer
 
 PAGE_SIZE: Final = 100
 REASONS: Final = {

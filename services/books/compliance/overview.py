@@ -15,42 +15,39 @@ from tallystick.services.books.compliance.blocked_payments import (
     fetch_blocked_payments,
     parse_blocked_filters,
 )
-from tallystick.services.books.compliance.cases.payment_cases import find_payment_cases
-from tallystick.services.books.compliance.controls.incoming_findings import (
-    IncomingPage,
-    list_incoming_findings,
-)
 from tallystick.services.books.compliance.fraud_alerts.pages import (
     DayFraudAlerts,
     can_record_disposition,
     load_day_fraud_alerts,
 )
-from tallystick.services.books.compliance.fraud_alerts.queries import (
+from tallystick.services.books.web.formatting import Day
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.compliance.cases.payment_cases import find_payment_cases
+from tallystick.services.compliance.fraud_alerts.queries import (
     get_fraud_service_status,
     load_fraud_alerts_at,
 )
-from tallystick.services.books.compliance.fraud_alerts.views import (
-    FraudAlertView,
-    FraudServiceStatus,
+from tallystick.services.compliance.fraud_alerts.views import FraudAlertView, FraudServiceStatus
+from tallystick.services.compliance.holds import list_ended_holds, query_held_payments
+from tallystick.services.compliance.limits.incoming_findings import (
+    IncomingPage,
+    list_incoming_findings,
 )
-from tallystick.services.books.compliance.holds.queries import list_ended_holds, query_held_payments
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import (
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.account_lookup import find_accounts_near_limit
+from tallystick.services.database.queries.bank_totals import count_rejections
+from tallystick.services.database.queries.periods import find_height_at
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import (
     CasePage,
     IndexedPayment,
     Page,
     RejectionCount,
     Usage,
 )
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_lookup import find_accounts_near_limit
-from tallystick.services.books.queries.bank_totals import count_rejections
-from tallystick.services.books.queries.periods import find_height_at
-from tallystick.services.books.queries.versions import ControlQuery
-from tallystick.services.books.web.formatting import Day
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.visibility import Viewer
 
 CASES_PAGE_SIZE: Final = 100
 NEAR_LIMIT_MAX: Final = 10

@@ -10,7 +10,7 @@ from sqlalchemy import or_, select
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.network.ethereum.addresses import Holder
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.read_snapshot import ReadSnapshot
 
 HOLDERS_MAX: Final = 100_000
 """Maximum number of cached lookups, by address or id. About 40 MB."""

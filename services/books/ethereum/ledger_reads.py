@@ -30,26 +30,26 @@ from tallystick.network.wire.transactions import (
     Transfer,
 )
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.database.cursor import (
+from tallystick.services.books.ethereum.account_cache import AccountCache, read_latest_balance
+from tallystick.services.database.blocks.block_ranges import is_following_feed
+from tallystick.services.database.blocks.decoded_transactions import ISSUE, REDEEM
+from tallystick.services.database.blocks.digest_cache import DigestCache
+from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.cursor import (
     LedgerPosition,
     decode_position,
     first_block_position,
     last_block_position,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import REMOVAL_KINDS, id_suffix
-from tallystick.services.books.database.unknown_entries import known_row_condition
-from tallystick.services.books.database.view_models import Usage
-from tallystick.services.books.database.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
-from tallystick.services.books.ethereum.account_cache import AccountCache, read_latest_balance
-from tallystick.services.books.ethereum.digest_cache import DigestCache
-from tallystick.services.books.index.block_store.block_ranges import is_following_feed
-from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.index.projection.decoded_transactions import ISSUE, REDEEM
-from tallystick.services.books.queries.account_lookup import get_limit_usage
-from tallystick.services.books.queries.gaps import require_known_state, require_no_blocking_gap
-from tallystick.services.books.queries.periods import height_expression
-from tallystick.services.books.queries.running_totals import fetch_running_totals
+from tallystick.services.database.queries.account_lookup import get_limit_usage
+from tallystick.services.database.queries.gaps import require_known_state, require_no_blocking_gap
+from tallystick.services.database.queries.periods import height_expression
+from tallystick.services.database.queries.running_totals import fetch_running_totals
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.ledger import REMOVAL_KINDS, id_suffix
+from tallystick.services.database.unknown_entries import known_row_condition
+from tallystick.services.database.view_models import Usage
+from tallystick.services.database.visibility import VISIBLE_DETAILS, PaymentDetail, Viewer
 
 SCANNED_MAX: Final = 100_000
 """Maximum number of payments scanned for one log query."""

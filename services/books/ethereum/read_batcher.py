@@ -10,7 +10,7 @@ from typing import Any, Final, TypeAlias, TypeVar, cast
 
 from tallystick.common.background_tasks import start_background_task
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 
 T = TypeVar("T")
 Work: TypeAlias = Callable[[ReadSnapshot], Any]

@@ -26,14 +26,14 @@ from tallystick.network.ethereum.json_rpc import (
 from tallystick.network.ethereum.methods import NEEDS_LEDGER, MethodDispatcher
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.api.block_waiters import BlockWatcher
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard_access import require_viewer_on_shard
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.account_cache import AccountCache
-from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
 from tallystick.services.books.ethereum.read_batcher import ReadBatcher
-from tallystick.services.books.queries.active_limits import list_asset_codes
+from tallystick.services.database.blocks.digest_cache import DigestCache
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard_access import require_viewer_on_shard
+from tallystick.services.database.visibility import Viewer
 
 MARK_BYTES: Final = 8
 _CHEAP_METHODS: Final = frozenset({"eth_blockNumber", "eth_call", "eth_getBalance", "eth_getCode"})

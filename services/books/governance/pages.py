@@ -9,17 +9,17 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.proofs.governance_records import Limit
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import ChangeKind, Page, Party, SignedChange
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.active_limits import get_current_limits, list_asset_codes
-from tallystick.services.books.queries.governance_changes import (
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.active_limits import get_current_limits, list_asset_codes
+from tallystick.services.database.queries.governance_changes import (
     ChangeQuery,
     get_current_roles,
     list_governance_changes,
 )
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import ChangeKind, Page, Party, SignedChange
+from tallystick.services.database.visibility import Viewer
 
 PER_PAYMENT_RULE: Final = 1
 ROLLING_TOTAL_RULE: Final = 4

@@ -17,10 +17,10 @@ from tallystick.services.books.api.route_terms import (
 )
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.api.shard_routing import ShardScope
-from tallystick.services.books.database.cursor import parse_position
-from tallystick.services.books.database.view_models import ChangeKind, Decision, Party, SignedChange
-from tallystick.services.books.queries import governance_changes
-from tallystick.services.books.queries.governance_changes import ChangeQuery
+from tallystick.services.database.cursor import parse_position
+from tallystick.services.database.queries import governance_changes
+from tallystick.services.database.queries.governance_changes import ChangeQuery
+from tallystick.services.database.view_models import ChangeKind, Decision, Party, SignedChange
 
 ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
 

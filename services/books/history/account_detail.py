@@ -9,17 +9,6 @@ from aiohttp import web
 
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.date_periods import parse_period
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.access_log import AccessAction
-from tallystick.services.books.database.view_models import Line, Page, Party, Totals
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.name_lookup import (
-    parties_by_number,
-    require_readable_account,
-)
-from tallystick.services.books.queries.statements import Turnover
 from tallystick.services.books.statements.periods import (
     StatementPeriod,
     fetch_period_lines,
@@ -32,6 +21,17 @@ from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.list_filters import Filters, parse_list_filters
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.account_history import history
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.name_lookup import (
+    parties_by_number,
+    require_readable_account,
+)
+from tallystick.services.database.queries.statements import Turnover
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.access_log import AccessAction
+from tallystick.services.database.view_models import Line, Page, Party, Totals
+from tallystick.services.database.visibility import Viewer
 
 PAGE_SIZE: Final = 100
 

@@ -14,19 +14,19 @@ from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals, parse_amount
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Position
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_balances import (
+from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.account_balances import (
     AccountQuery,
     AccountWithBalances,
     list_accounts_with_balances,
 )
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.bank_positions import list_bank_positions
-from tallystick.services.books.web.amount_input import normalize_typed_amount
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.bank_positions import list_bank_positions
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Position
+from tallystick.services.database.visibility import Viewer
 
 PAGE_SIZE: Final = 100
 

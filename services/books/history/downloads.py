@@ -17,36 +17,36 @@ from tallystick.services.books.api.spreadsheets.cells import (
     TimestampCell,
 )
 from tallystick.services.books.api.table_export import Table, send_table
-from tallystick.services.books.database.store.access_log import AccessAction
-from tallystick.services.books.database.view_models import (
+from tallystick.services.books.governance.pages import parse_change_filters
+from tallystick.services.books.history.account_list import parse_account_filters
+from tallystick.services.books.web.formatting import KINDS, Day, extract_uetr
+from tallystick.services.books.web.list_filters import parse_payment_list_filters
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.books.web.templating import describe_limit_scope
+from tallystick.services.database.queries.account_balances import (
+    AccountQuery,
+    AccountWithBalances,
+    list_accounts_with_balances,
+)
+from tallystick.services.database.queries.account_lookup import ACCOUNTS_MAX
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.current_payments import list_current_payments
+from tallystick.services.database.queries.entry_advice import advice_for_entry
+from tallystick.services.database.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.database.queries.governance_changes import (
+    CHANGES_MAX,
+    ChangeQuery,
+    list_governance_changes,
+)
+from tallystick.services.database.store.access_log import AccessAction
+from tallystick.services.database.view_models import (
     ChangeKind,
     Decision,
     IndexedPayment,
     Party,
     SignedChange,
 )
-from tallystick.services.books.governance.pages import parse_change_filters
-from tallystick.services.books.history.account_list import parse_account_filters
-from tallystick.services.books.queries.account_balances import (
-    AccountQuery,
-    AccountWithBalances,
-    list_accounts_with_balances,
-)
-from tallystick.services.books.queries.account_lookup import ACCOUNTS_MAX
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.current_payments import list_current_payments
-from tallystick.services.books.queries.entry_advice import advice_for_entry
-from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.governance_changes import (
-    CHANGES_MAX,
-    ChangeQuery,
-    list_governance_changes,
-)
-from tallystick.services.books.web.formatting import KINDS, Day, extract_uetr
-from tallystick.services.books.web.list_filters import parse_payment_list_filters
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest
-from tallystick.services.books.web.templating import describe_limit_scope
 from tallystick.wallet.core.change_description import FRAUD_SCORE, format_score_rule
 
 PAYMENT_COLUMNS: Final = (

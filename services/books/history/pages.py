@@ -13,15 +13,6 @@ from tallystick.network.wire.transactions import Change, ChangeAsset, ChangeBank
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.compliance.fraud_alerts.pages import can_record_disposition
-from tallystick.services.books.compliance.fraud_alerts.queries import find_fraud_alert
-from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.access_log import AccessAction
-from tallystick.services.books.database.store.tables import APPROVALS
-from tallystick.services.books.database.view_models import AsOf, IndexedPayment, SignedChange, Usage
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.history.timeline import Timeline, load_timeline
 from tallystick.services.books.payments.control_signing import can_sign
 from tallystick.services.books.payments.duplicate_check import BEFORE
 from tallystick.services.books.payments.instructions import (
@@ -29,26 +20,35 @@ from tallystick.services.books.payments.instructions import (
     load_signed_instruction,
 )
 from tallystick.services.books.payments.queue_option import build_queue_url
-from tallystick.services.books.queries.account_lookup import get_allowance
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.current_payments import list_current_payments
-from tallystick.services.books.queries.governance_changes import (
-    ChangeQuery,
-    list_governance_changes,
-)
-from tallystick.services.books.queries.outcome_advice import explain_outcome
-from tallystick.services.books.queries.payee_names import with_payee_names
-from tallystick.services.books.queries.payment_refs import REFUNDS_SHOWN_MAX
-from tallystick.services.books.queries.payments import get_payment
-from tallystick.services.books.queries.receipt_redaction import (
-    can_read_receipt,
-    fetch_visible_receipt,
-)
-from tallystick.services.books.queries.rejection_advice import Advice
-from tallystick.services.books.queries.resubmissions import find_resubmission
 from tallystick.services.books.web.list_filters import parse_payment_list_filters
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.compliance.fraud_alerts.queries import find_fraud_alert
+from tallystick.services.compliance.fraud_alerts.views import FraudAlertView
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.queries.account_lookup import get_allowance
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.current_payments import list_current_payments
+from tallystick.services.database.queries.governance_changes import (
+    ChangeQuery,
+    list_governance_changes,
+)
+from tallystick.services.database.queries.outcome_advice import explain_outcome
+from tallystick.services.database.queries.payee_names import with_payee_names
+from tallystick.services.database.queries.payment_refs import REFUNDS_SHOWN_MAX
+from tallystick.services.database.queries.payments import get_payment
+from tallystick.services.database.queries.receipt_redaction import (
+    can_read_receipt,
+    fetch_visible_receipt,
+)
+from tallystick.services.database.queries.rejection_advice import Advice
+from tallystick.services.database.queries.resubmissions import find_resubmission
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.access_log import AccessAction
+from tallystick.services.database.tables.user_data import APPROVALS
+from tallystick.services.database.view_models import AsOf, IndexedPayment, SignedChange, Usage
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.payment_timeline import Timeline, load_timeline
 
 CHANGE_KINDS: Final = tuple(NUMBER_BY_KIND[kind] for kind in (Change, ChangeBank, ChangeAsset))
 LIMIT_SHOWING_REASONS: Final = (

@@ -23,13 +23,13 @@ from tallystick.services.books.api.route_terms import (
     READERS,
 )
 from tallystick.services.books.api.shard_routing import ShardScope
-from tallystick.services.books.database.cursor import LedgerPosition, parse_cursor
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.gaps import find_id_in_gaps
-from tallystick.services.books.queries.payments import get_payment
-from tallystick.services.books.queries.pending import find_party_outcome_position
-from tallystick.services.books.queries.receipt_redaction import fetch_visible_receipt
+from tallystick.services.database.cursor import LedgerPosition, parse_cursor
+from tallystick.services.database.queries.gaps import find_id_in_gaps
+from tallystick.services.database.queries.payments import get_payment
+from tallystick.services.database.queries.pending import find_party_outcome_position
+from tallystick.services.database.queries.receipt_redaction import fetch_visible_receipt
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Viewer
 
 ROUTES: Final = BooksRouteTable(refusals=ACCOUNT_REFUSALS, query=MIN_HEIGHT_PARAM)
 

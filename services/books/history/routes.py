@@ -35,17 +35,17 @@ from tallystick.services.books.api.route_terms import (
 )
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.api.shard_routing import ShardScope
-from tallystick.services.books.database import view_models
-from tallystick.services.books.database.cursor import LedgerPosition, decode_position, parse_cursor
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import account_history, account_lookup
-from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.filters import PaymentQuery, check_page_size
-from tallystick.services.books.queries.gaps import require_complete_blocks
-from tallystick.services.books.queries.message_details import attach_gateway_messages
-from tallystick.services.books.queries.payments import get_payment_legs, list_payments
-from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.database import view_models
+from tallystick.services.database.cursor import LedgerPosition, decode_position, parse_cursor
+from tallystick.services.database.queries import account_history, account_lookup
+from tallystick.services.database.queries.account_history import history
+from tallystick.services.database.queries.filters import PaymentQuery, check_page_size
+from tallystick.services.database.queries.gaps import require_complete_blocks
+from tallystick.services.database.queries.message_details import attach_gateway_messages
+from tallystick.services.database.queries.payments import get_payment_legs, list_payments
+from tallystick.services.database.queries.periods import find_height_at
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Viewer
 
 ROUTES: Final = BooksRouteTable(has_etags=True, refusals=ACCOUNT_REFUSALS)
 _SEARCH_PARAMS: Final = {

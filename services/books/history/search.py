@@ -17,23 +17,23 @@ from aiohttp import web
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals
-from tallystick.services.books.compliance.cases.customer_queries import search_customers
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.markers import MarkerFilter
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf, IndexedPayment
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.current_payments import attach_later_statuses
-from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.payee_names import find_payee_accounts
-from tallystick.services.books.queries.payments import list_payments
-from tallystick.services.books.queries.periods import get_block_time_ms
 from tallystick.services.books.web.amount_input import parse_possible_amounts
 from tallystick.services.books.web.formatting import Day, extract_uetr, format_long_date
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.cases.customer_queries import search_customers
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.markers import MarkerFilter
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.current_payments import attach_later_statuses
+from tallystick.services.database.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.queries.payee_names import find_payee_accounts
+from tallystick.services.database.queries.payments import list_payments
+from tallystick.services.database.queries.periods import get_block_time_ms
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import AsOf, IndexedPayment
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.identifiers import fold_text
 from tallystick.wallet.core.reformatted_ids import iter_former_spellings
 

@@ -14,7 +14,7 @@ from tallystick.network.proofs.state_records import PROVEN_RECORD, ProvenRecord
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.permanent_tables import ACCOUNT_PROOFS
+from tallystick.services.database.tables.permanent import ACCOUNT_PROOFS
 
 PROOF_INTERVAL_MS: Final = 12 * 3_600_000
 """Half of the maximum gap between two proofs, so that one can be missed."""

@@ -16,8 +16,22 @@ from tallystick.network.wire.blocks import compute_link
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import ChangeBank
 from tallystick.network.wire.transactions.banks import BankAction
-from tallystick.services.books.database.cursor import LedgerPosition, last_block_position
-from tallystick.services.books.database.gap_tables import (
+from tallystick.services.books.index.projection.bank_changes import get_root_account
+from tallystick.services.books.index.projection.base_state import CertifiedBase, write_base
+from tallystick.services.database.blocks.block_ranges import store_ranges
+from tallystick.services.database.blocks.certified_block import Block, VerifiedRange
+from tallystick.services.database.blocks.decoded_transactions import (
+    decode_deferred_outcomes,
+    decode_with_outcomes,
+)
+from tallystick.services.database.cursor import LedgerPosition, last_block_position
+from tallystick.services.database.generations.table_generations import (
+    GenerationState,
+    read_generation_state,
+)
+from tallystick.services.database.store.fraud_dispositions import has_fraud_tables
+from tallystick.services.database.tables.fraud import SCORED_RANGES, lock_scores
+from tallystick.services.database.tables.gaps import (
     BASE_STATES,
     GAP_IDS,
     OPENING_ID,
@@ -25,23 +39,9 @@ from tallystick.services.books.database.gap_tables import (
     Gap,
     load_gaps,
 )
-from tallystick.services.books.database.permanent_tables import EPOCHS, RECORDS
-from tallystick.services.books.database.store.fraud_dispositions import has_fraud_tables
-from tallystick.services.books.database.store.fraud_tables import SCORED_RANGES, lock_scores
-from tallystick.services.books.database.tables import define_generation_tables
-from tallystick.services.books.index.block_store.block_ranges import store_ranges
-from tallystick.services.books.index.certified_block import Block, VerifiedRange
-from tallystick.services.books.index.projection.bank_changes import get_root_account
-from tallystick.services.books.index.projection.base_state import CertifiedBase, write_base
-from tallystick.services.books.index.projection.bulk_insert import insert_rows
-from tallystick.services.books.index.projection.decoded_transactions import (
-    decode_deferred_outcomes,
-    decode_with_outcomes,
-)
-from tallystick.services.books.index.projection.table_generations import (
-    GenerationState,
-    read_generation_state,
-)
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import EPOCHS, RECORDS
+from tallystick.services.sql.bulk_insert import insert_rows
 
 _ID_UNUSED_REASONS = frozenset(reason.number for reason in (*UNAUTHORISED, RejectReason.ID_TAKEN))
 

@@ -13,21 +13,21 @@ from sqlalchemy.schema import DropTable
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.network_check import check_network
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.shard import SHARD_BANKS, Shard, load_shard, record_shard
-from tallystick.services.books.database.sql_views import create_views
-from tallystick.services.books.database.tables import FORMAT, define_generation_tables
 from tallystick.services.books.index.base_store import apply_next_base
-from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
-from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.books.index.projection.table_generations import (
+from tallystick.services.database.blocks.block_ranges import load_blocks_from
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.generations.sql_views import create_views
+from tallystick.services.database.generations.table_generations import (
     create_generation,
     read_generation_state,
 )
-from tallystick.services.db.changes import Topic, announce
-from tallystick.services.db.connections import Database
+from tallystick.services.database.network_check import check_network
+from tallystick.services.database.shard import SHARD_BANKS, Shard, load_shard, record_shard
+from tallystick.services.database.tables.ledger import FORMAT, define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.sql.changes import Topic, announce
+from tallystick.services.sql.connections import Database
 
 PAYMENTS_PER_BATCH: Final = 20_000
 """Approximate number of payments per transaction. Each blocks the follower for about half a

@@ -2,15 +2,15 @@
 
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.shard_access import is_foreign_bank
-from tallystick.services.books.database.view_models import Party
 from tallystick.services.books.people.payee_directory import resolve_payee
-from tallystick.services.books.queries.bank_accounts import (
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.bank_accounts import (
     derive_root_account,
     get_settlement_accounts,
 )
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.shard_access import is_foreign_bank
+from tallystick.services.database.view_models import Party
 from tallystick.services.personal_data.identifiers import fold_text
 
 

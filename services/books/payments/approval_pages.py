@@ -15,22 +15,10 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_int_param
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.approvals import build_signed_transaction
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.payments.approvals.actions import (
-    REASON_MAX,
-    ApprovalActions,
-)
+from tallystick.services.books.payments.approvals.actions import REASON_MAX, ApprovalActions
 from tallystick.services.books.payments.approvals.preparation import (
     build_actions,
     describe_for_viewer,
-)
-from tallystick.services.books.payments.approvals.queries import (
-    ApprovalState,
-    ApprovalView,
-    get_approval,
-    list_approvals,
 )
 from tallystick.services.books.payments.form import SUBMITTER, save_reference
 from tallystick.services.books.payments.signed_actions import can_submit_transactions
@@ -43,6 +31,15 @@ from tallystick.services.books.web.browser_signatures import (
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.queries.approvals import (
+    ApprovalState,
+    ApprovalView,
+    get_approval,
+    list_approvals,
+)
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.approvals import build_signed_transaction
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.approval_terms import Approvable, Description, read_paid_request
 from tallystick.wallet.core.signed_transaction import encode_signed
 from tallystick.wallet.errors import WalletError

@@ -21,19 +21,11 @@ from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import decode, encode
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT, parse_int_param
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.approvals import build_signed_transaction
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.payments.approval_pages import ERROR_STATUSES
 from tallystick.services.books.payments.approvals import batches
 from tallystick.services.books.payments.approvals.actions import REASON_MAX
 from tallystick.services.books.payments.approvals.preparation import build_actions, name_accounts
-from tallystick.services.books.payments.approvals.queries import (
-    ApprovalState,
-    ApprovalView,
-    get_batch,
-)
 from tallystick.services.books.payments.form import SUBMITTER, load_payment_form_options
 from tallystick.services.books.payments.signed_actions import (
     can_submit_transactions,
@@ -44,6 +36,10 @@ from tallystick.services.books.web.browser_signatures import read_submit_form, r
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.queries.approvals import ApprovalState, ApprovalView, get_batch
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.approvals import build_signed_transaction
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.approval_terms import approval_deadline_ms, format_totals
 from tallystick.wallet.core.batch_ids import build_batch_prefix, scope_file

@@ -20,8 +20,6 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.payments.form import SUBMITTER
 from tallystick.services.books.payments.signed_actions import can_submit_transactions
-from tallystick.services.books.queries.bank_accounts import derive_root_account
-from tallystick.services.books.queries.payee_names import find_own_accounts
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
@@ -29,6 +27,8 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.queries.bank_accounts import derive_root_account
+from tallystick.services.database.queries.payee_names import find_own_accounts
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import WalletError
 

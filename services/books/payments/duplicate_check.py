@@ -15,12 +15,12 @@ from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import IndexedPayment
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.payments import find_payment_by_key
-from tallystick.services.books.queries.resubmissions import find_resubmission
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.payments import find_payment_by_key
+from tallystick.services.database.queries.resubmissions import find_resubmission
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import IndexedPayment
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.retry_ids import iter_retry_references
 
 BEFORE: Final = "before"

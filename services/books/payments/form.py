@@ -29,16 +29,6 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Priority, Transaction, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store import payment_references
-from tallystick.services.books.database.view_models import (
-    AsOf,
-    IndexedAccount,
-    IndexedPayment,
-    Party,
-)
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.account_fields import resolve_account, resolve_party
 from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.duplicate_check import (
@@ -49,11 +39,6 @@ from tallystick.services.books.payments.duplicate_check import (
 )
 from tallystick.services.books.payments.instructions import list_issued_assets
 from tallystick.services.books.payments.queue_option import build_queued_payment
-from tallystick.services.books.queries.account_lookup import list_accounts, load_accounts
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
-from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.payments import find_payment_by_key, get_payment
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
@@ -62,6 +47,16 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.queries.account_lookup import list_accounts, load_accounts
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.queries.payments import find_payment_by_key, get_payment
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store import payment_references
+from tallystick.services.database.view_models import AsOf, IndexedAccount, IndexedPayment, Party
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.core.outcomes import Expired, Outcome
 from tallystick.wallet.core.payee_credential import PayeeCredential

@@ -17,25 +17,25 @@ from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Instruction, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books.database.cursor import LedgerPosition, decode_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset, IndexedPayment, Party
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.block_store.receipts import build_receipt_at
-from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.limit_rows import get_bank_role_holders
-from tallystick.services.books.queries.name_lookup import (
+from tallystick.services.database.blocks.decoded_transactions import INSTRUCTION
+from tallystick.services.database.blocks.receipts import build_receipt_at
+from tallystick.services.database.cursor import LedgerPosition, decode_position
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.limit_rows import get_bank_role_holders
+from tallystick.services.database.queries.name_lookup import (
     load_assets_by_code,
     load_parties_by_account,
 )
-from tallystick.services.books.queries.payee_names import attach_payee_names
-from tallystick.services.books.queries.pending import (
+from tallystick.services.database.queries.payee_names import attach_payee_names
+from tallystick.services.database.queries.pending import (
     PendingLeg,
     PendingPayment,
     find_pending_by_digest,
 )
-from tallystick.services.books.queries.periods import height_expression
+from tallystick.services.database.queries.periods import height_expression
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Asset, IndexedPayment, Party
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.tx_builder import Terms
 
 

@@ -12,9 +12,6 @@ from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf, Balance, IndexedPayment
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, redirect_to_duplicate
@@ -23,11 +20,14 @@ from tallystick.services.books.payments.signed_actions import (
     load_network_terms,
     render_signing_page,
 )
-from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.account_history import read_balances
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import AsOf, Balance, IndexedPayment
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.instruction_builder import build_redeem_transaction
 from tallystick.wallet.core.tx_builder import build_issue
 

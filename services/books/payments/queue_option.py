@@ -11,13 +11,13 @@ from tallystick.network.wire.money import format_amount
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg, Transfer
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import IndexedPayment
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.projection.decoded_transactions import PAYMENT, TRANSFER
 from tallystick.services.books.payments.duplicate_check import can_derive_retry_id
-from tallystick.services.books.queries.business_dates import load_current_calendar
-from tallystick.services.books.queries.limit_rows import get_bank_role_holders
+from tallystick.services.database.blocks.decoded_transactions import PAYMENT, TRANSFER
+from tallystick.services.database.queries.business_dates import load_current_calendar
+from tallystick.services.database.queries.limit_rows import get_bank_role_holders
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import IndexedPayment
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core import instruction_builder
 from tallystick.wallet.core.queue_builder import QUEUED_FOR_MS, parse_priority
 from tallystick.wallet.core.tx_builder import Terms

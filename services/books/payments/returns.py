@@ -20,12 +20,12 @@ from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, MIN_HEIGHT_PARAM, READERS
 from tallystick.services.books.api.schemas import AsOf, Minor, Model
 from tallystick.services.books.api.serializers import serialize_as_of
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.gaps import require_no_blocking_gap
-from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.queries.gaps import require_no_blocking_gap
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.ledger import id_suffix
+from tallystick.services.database.visibility import Viewer
 
 
 class Returned(Model):

@@ -16,15 +16,12 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Issue, Redeem, Resolve
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.view_models import IndexedPayment
 from tallystick.services.books.payments.approvals.preparation import (
     name_accounts,
     render_approval_if_required,
 )
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key, payment_page_url
 from tallystick.services.books.payments.form import ATTEMPTS_MAX, SUBMITTER, VALID_MS
-from tallystick.services.books.queries.active_limits import list_asset_codes
 from tallystick.services.books.web.browser_signatures import (
     build_signing_template_values,
     decode_signed_transaction,
@@ -32,6 +29,9 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.view_models import IndexedPayment
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.approval_terms import list_named_accounts
 from tallystick.wallet.core.outcomes import Expired, Interim, Outcome, Rejected, Settled

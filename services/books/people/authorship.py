@@ -10,13 +10,12 @@ from typing import Any, Final
 
 from sqlalchemy import Column, ColumnElement, Connection, Row, func, select, update
 
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.store import notes
-from tallystick.services.books.database.store.case_tables import ACCESS_LOG
-from tallystick.services.books.database.store.fraud_tables import VERDICT_HISTORY, VERDICTS
-from tallystick.services.books.database.store.tables import NOTES
-from tallystick.services.books.database.tables import define_generation_tables
-from tallystick.services.db.batches import batched
+from tallystick.services.database.store import notes
+from tallystick.services.database.tables.cases import ACCESS_LOG
+from tallystick.services.database.tables.fraud import VERDICT_HISTORY, VERDICTS
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.database.tables.user_data import NOTES
 from tallystick.services.personal_data.authors import (
     ERASED_AUTHOR,
     conceal_principal,
@@ -30,6 +29,7 @@ from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.postgres_scrub import drop_statistics
 from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 
 _AUTHOR_COLUMNS: Final[tuple[tuple[Column[Any], Column[Any], str], ...]] = (
     (PAYEES.c.author, PAYEES.c.added_ms, "added a payee"),

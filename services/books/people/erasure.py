@@ -15,16 +15,16 @@ from sqlalchemy import Connection
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard_access import find_foreign_bank
-from tallystick.services.books.database.view_models import Balance, Line
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_history import history, read_balances
-from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.index_ranges import counterparty_index_range
-from tallystick.services.books.queries.index_scan import resolve_position_span, scan_page
-from tallystick.services.books.queries.name_lookup import lookup_account_number
-from tallystick.services.books.queries.row_mapping import build_history_lines
+from tallystick.services.database.queries.account_history import history, read_balances
+from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.queries.index_ranges import counterparty_index_range
+from tallystick.services.database.queries.index_scan import resolve_position_span, scan_page
+from tallystick.services.database.queries.name_lookup import lookup_account_number
+from tallystick.services.database.queries.row_mapping import build_history_lines
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard_access import find_foreign_bank
+from tallystick.services.database.view_models import Balance, Line
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.identifiers import ANYBODY
 from tallystick.services.personal_data.record_kinds import (
     After,

@@ -17,20 +17,20 @@ from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard_access import is_foreign_bank
-from tallystick.services.books.database.view_models import Party
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
-from tallystick.services.books.queries.name_lookup import load_parties_by_account
-from tallystick.services.books.queries.payee_names import attach_payee_names
-from tallystick.services.db.batches import batched
+from tallystick.services.database.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.database.queries.name_lookup import load_parties_by_account
+from tallystick.services.database.queries.payee_names import attach_payee_names
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard_access import is_foreign_bank
+from tallystick.services.database.view_models import Party
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data import payee_directory as payees
 from tallystick.services.personal_data.authors import conceal_principal
 from tallystick.services.personal_data.payee_conflicts import PayeeConflict
 from tallystick.services.personal_data.payee_directory import AddPayeesResult, Entry
 from tallystick.services.personal_data.payee_entry import Payee, build_payee, parse_payee_query
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 
 MATCHES_MAX: Final = 5
 """Maximum number of candidates returned when a text matches several payees."""

@@ -12,7 +12,7 @@ from typing import Final
 from sqlalchemy import Connection, select
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.personal_data import payee_directory, person_keys
 from tallystick.services.personal_data.corrections import (
     PersonIdentity,

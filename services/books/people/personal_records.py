@@ -8,10 +8,11 @@ from typing import Any, Final
 from sqlalchemy import ColumnElement, Connection, Row, Table, delete, select, tuple_, update
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.shard import load_shard
-from tallystick.services.books.database.store import approvals, notes, payment_references
-from tallystick.services.books.database.store.encryption import (
+from tallystick.services.books.webhooks import subscriptions
+from tallystick.services.database.blocks.decoded_transactions import SEIZE
+from tallystick.services.database.shard import load_shard
+from tallystick.services.database.store import approvals, notes, payment_references
+from tallystick.services.database.store.encryption import (
     REFERENCE_PURPOSE,
     WEBHOOK_PURPOSE,
     approval_associated_data,
@@ -20,21 +21,16 @@ from tallystick.services.books.database.store.encryption import (
     note_associated_data,
     reference_associated_data,
 )
-from tallystick.services.books.database.store.payment_references import (
-    PaymentKey,
-    batch_payment_keys,
-)
-from tallystick.services.books.database.store.tables import (
+from tallystick.services.database.store.payment_references import PaymentKey, batch_payment_keys
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.database.tables.user_data import (
     APPROVALS,
     DELIVERIES,
     NOTES,
     REFERENCES,
     WEBHOOKS,
 )
-from tallystick.services.books.database.tables import define_generation_tables
-from tallystick.services.books.index.projection.decoded_transactions import SEIZE
-from tallystick.services.books.webhooks import subscriptions
-from tallystick.services.db.batches import batched
 from tallystick.services.personal_data.identifiers import fold_text, ledger_account_identifier
 from tallystick.services.personal_data.record_kinds import (
     SAMPLE_SIZE,
@@ -46,6 +42,7 @@ from tallystick.services.personal_data.record_kinds import (
 )
 from tallystick.services.personal_data.tables import LINKS, find_linked_records
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 
 TOKEN_BATCH_ROWS: Final = 1_000
 """Number of rows per batch when search tokens are rebuilt."""

@@ -24,24 +24,24 @@ from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_qu
 from tallystick.services.books.api.route_table import BooksRouteTable
 from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, INSTITUTIONS, READERS
 from tallystick.services.books.api.schemas import CursorText, Model, PlaceText
-from tallystick.services.books.database.cursor import (
+from tallystick.services.books.webhooks import subscriptions
+from tallystick.services.books.webhooks.allowlist import validate_webhook_url
+from tallystick.services.books.webhooks.delivery import WebhookSender
+from tallystick.services.books.webhooks.events import event_time_fields
+from tallystick.services.database.cursor import (
     INDEX_MAX,
     LedgerPosition,
     decode_position,
     parse_cursor,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store import notes, payment_references
-from tallystick.services.books.database.store.approvals import visibility_condition
-from tallystick.services.books.database.store.payment_references import BATCH_MAX
-from tallystick.services.books.database.store.tables import NOTE_MAX, TEXT_MAX
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.pending_events import parse_event_kinds
-from tallystick.services.books.webhooks import subscriptions
-from tallystick.services.books.webhooks.allowlist import validate_webhook_url
-from tallystick.services.books.webhooks.delivery import WebhookSender
-from tallystick.services.books.webhooks.events import event_time_fields
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.queries.pending_events import parse_event_kinds
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store import notes, payment_references
+from tallystick.services.database.store.approvals import visibility_condition
+from tallystick.services.database.store.payment_references import BATCH_MAX
+from tallystick.services.database.tables.user_data import NOTE_MAX, TEXT_MAX
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
 
 AccountText = Annotated[str, StringConstraints(pattern=r"^(0x)?[0-9a-fA-F]{40}$")]

@@ -8,30 +8,30 @@ from typing import Final
 from zoneinfo import ZoneInfo
 
 from tallystick.network.wire.date_periods import parse_period
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Line, Page, Totals
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.business_dates import (
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.account_history import history
+from tallystick.services.database.queries.business_dates import (
     BusinessPeriod,
     find_assets_with_calendar,
     get_business_period,
 )
-from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.gaps import require_complete_entries
-from tallystick.services.books.queries.index_ranges import list_assets_with_entries
-from tallystick.services.books.queries.name_lookup import (
+from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.queries.gaps import require_complete_entries
+from tallystick.services.database.queries.index_ranges import list_assets_with_entries
+from tallystick.services.database.queries.name_lookup import (
     assets_by_number,
     lookup_account_number,
     require_readable_account,
 )
-from tallystick.services.books.queries.periods import parse_named_period
-from tallystick.services.books.queries.statements import (
+from tallystick.services.database.queries.periods import parse_named_period
+from tallystick.services.database.queries.statements import (
     Turnover,
     compute_turnover,
     fetch_statement_totals,
 )
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Line, Page, Totals
+from tallystick.services.database.visibility import Viewer
 
 PAGES_MAX: Final = 20
 """How many pages of history are read to fill one page of a statement."""

@@ -7,12 +7,6 @@ from typing import Final
 from aiohttp import hdrs, web
 
 from tallystick.network.proofs.statement_file import statement_to_bytes
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.access_log import AccessAction
-from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.block_store.block_ranges import is_following_feed
-from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.statements.historical_proofs.jobs import (
     ProofJob,
     add_proof_job,
@@ -26,6 +20,12 @@ from tallystick.services.books.statements.proofs import (
 )
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.blocks.block_ranges import is_following_feed
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.access_log import AccessAction
+from tallystick.services.database.view_models import AsOf
+from tallystick.services.database.visibility import Viewer
 
 PAGES: Final = PageTable()
 

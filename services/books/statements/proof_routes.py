@@ -15,9 +15,7 @@ from tallystick.server.ratelimit.quotas import ConcurrencyLimit
 from tallystick.services.books.api import bounds, schemas
 from tallystick.services.books.api.dependencies import BOOKS, get_viewer, run_query
 from tallystick.services.books.api.etag_responses import set_freshness_headers
-from tallystick.services.books.api.query_parameters import (
-    resolve_period_heights,
-)
+from tallystick.services.books.api.query_parameters import resolve_period_heights
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import (
     ACCOUNT_REFUSALS,
@@ -25,17 +23,17 @@ from tallystick.services.books.api.route_terms import (
     MIN_HEIGHT_PARAM,
     PERIOD_PARAMS,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.index.account_proofs import enable_proofs
-from tallystick.services.books.queries.account_history import resolve_height
-from tallystick.services.books.queries.name_lookup import require_readable_account
 from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
 from tallystick.services.books.statements.periods import resolve_statement_period
 from tallystick.services.books.statements.proofs import (
     build_proven_statement,
     resolve_proof_heights,
 )
+from tallystick.services.database.queries.account_history import resolve_height
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import AsOf
 
 ROUTES: Final = BooksRouteTable(refusals=ACCOUNT_REFUSALS, query=PERIOD_PARAMS | MIN_HEIGHT_PARAM)
 

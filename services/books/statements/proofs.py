@@ -20,24 +20,20 @@ from tallystick.network.proofs.statement_file import (
 from tallystick.network.proofs.statement_verifier import RECORD_INTERVAL_MS_MAX, has_totals_since
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import (
-    LedgerPosition,
-    decode_position,
-    last_block_position,
-)
-from tallystick.services.books.database.permanent_tables import ACCOUNT_PROOFS
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.view_models import Line
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.block_store.block_ranges import is_following_feed
-from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.gaps import require_complete_blocks
-from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.periods import get_block_time_ms, parse_named_period
 from tallystick.services.books.statements.historical_proofs.jobs import NOT_ON_FEED_MESSAGE
 from tallystick.services.books.statements.periods import resolve_statement_period
+from tallystick.services.database.blocks.block_ranges import is_following_feed
+from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.cursor import LedgerPosition, decode_position, last_block_position
+from tallystick.services.database.queries.account_history import history
+from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.queries.gaps import require_complete_blocks
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.queries.periods import get_block_time_ms, parse_named_period
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.permanent import ACCOUNT_PROOFS
+from tallystick.services.database.view_models import Line
+from tallystick.services.database.visibility import Viewer
 
 PAYMENTS_MAX: Final = 10_000
 """Maximum number of payments in one statement."""

@@ -35,11 +35,6 @@ from tallystick.services.books.api.table_export import (
     iter_table_chunks,
     stream_chunks,
 )
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.view_models import Line, Page
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.payee_names import with_payee_names
 from tallystick.services.books.statements.periods import (
     StatementPeriod,
     fetch_period_lines,
@@ -55,6 +50,11 @@ from tallystick.services.books.statements.rows import (
     iter_statement_rows,
     iter_workbook_rows,
 )
+from tallystick.services.database.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.database.queries.payee_names import with_payee_names
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.view_models import Line, Page
+from tallystick.services.database.visibility import Viewer
 
 ROUTES: Final = BooksRouteTable(refusals=ACCOUNT_REFUSALS)
 _STATEMENT_PARAMS: Final = {

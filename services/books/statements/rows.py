@@ -15,10 +15,10 @@ from tallystick.services.books.api.spreadsheets.cells import (
     Row,
     TimestampCell,
 )
-from tallystick.services.books.database.view_models import AsOf, Line, Totals
-from tallystick.services.books.index.projection.decoded_transactions import REDEEM, SEIZE
-from tallystick.services.books.queries.statements import Turnover
 from tallystick.services.books.statements.periods import StatementPeriod
+from tallystick.services.database.blocks.decoded_transactions import REDEEM, SEIZE
+from tallystick.services.database.queries.statements import Turnover
+from tallystick.services.database.view_models import AsOf, Line, Totals
 
 LinePages: TypeAlias = AsyncIterator[Sequence[Line]]
 

@@ -7,29 +7,6 @@ from dataclasses import dataclass
 
 from aiohttp import web
 
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import (
-    Asset,
-    Flow,
-    MemberState,
-    OpenAlert,
-    Position,
-    Supply,
-    ThroughputInterval,
-    ValidatorStatus,
-)
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.bank_history import BankState, load_bank_history
-from tallystick.services.books.queries.bank_positions import (
-    list_asset_supplies,
-    list_bank_positions,
-)
-from tallystick.services.books.queries.bank_totals import list_bank_flows, list_throughput
-from tallystick.services.books.queries.network_status import (
-    list_open_alerts,
-    list_validator_statuses,
-)
 from tallystick.services.books.supervision.queries import (
     WINDOW_DAYS,
     BankReviews,
@@ -39,6 +16,29 @@ from tallystick.services.books.sync.progress import read_follower_progress
 from tallystick.services.books.treasury.queues.liquidity import Gridlock, list_gridlocks
 from tallystick.services.books.web.formatting import Day, active_hours
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.bank_history import BankState, load_bank_history
+from tallystick.services.database.queries.bank_positions import (
+    list_asset_supplies,
+    list_bank_positions,
+)
+from tallystick.services.database.queries.bank_totals import list_bank_flows, list_throughput
+from tallystick.services.database.queries.network_status import (
+    list_open_alerts,
+    list_validator_statuses,
+)
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import (
+    Asset,
+    Flow,
+    MemberState,
+    OpenAlert,
+    Position,
+    Supply,
+    ThroughputInterval,
+    ValidatorStatus,
+)
+from tallystick.services.database.visibility import Viewer
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,14 +8,14 @@ from typing import Any, Final
 
 from sqlalchemy import Select, func, or_, select
 
-from tallystick.services.books.compliance.restrictions import count_restrictions_by_bank
-from tallystick.services.books.database.cursor import first_block_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.case_tables import CASES
-from tallystick.services.books.database.visibility import ComplianceDetail, Viewer
-from tallystick.services.books.queries.name_lookup import bank_name
-from tallystick.services.books.queries.periods import find_height_at, height_expression
-from tallystick.services.books.queries.reserved_funds import review_case_condition
+from tallystick.services.compliance.restrictions import count_restrictions_by_bank
+from tallystick.services.database.cursor import first_block_position
+from tallystick.services.database.queries.name_lookup import bank_name
+from tallystick.services.database.queries.periods import find_height_at, height_expression
+from tallystick.services.database.queries.reserved_funds import review_case_condition
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.cases import CASES
+from tallystick.services.database.visibility import ComplianceDetail, Viewer
 
 WINDOW_DAYS: Final = 30
 SAMPLE_MAX: Final = 20_000

@@ -4,7 +4,7 @@ from enum import StrEnum
 
 from sqlalchemy import Connection, insert, select, update
 
-from tallystick.services.books.database.permanent_tables import ALARMS
+from tallystick.services.database.tables.permanent import ALARMS
 
 
 class BooksAlertKind(StrEnum):

@@ -24,10 +24,10 @@ from tallystick.network.proofs.trust import Trust
 from tallystick.network.proofs.verification_result import require_proof
 from tallystick.network.wire.blocks import Hash
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.base_state import CertifiedBase
 from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.node_history import NodeHistory
+from tallystick.services.database.blocks.certified_block import Block
 
 LEAD_BLOCKS: Final = (2, 6, 24, 96)
 """How far ahead of the ledger a bank asks for its state, in successive attempts. The request must

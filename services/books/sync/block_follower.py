@@ -24,24 +24,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.transactions import Attest
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND, starts_with_fields
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.database.store import payment_traces
-from tallystick.services.books.database.store.migration_runner import check_migration_allowed
-from tallystick.services.books.database.tables import FORMAT
-from tallystick.services.books.index.block_store.block_ranges import (
-    load_blocks_from,
-    load_validator_set_changes,
-    store_conflicting_range,
-    store_ranges,
-)
-from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.index.projection.block_writer import BlockWriter, ConcurrentWriter
-from tallystick.services.books.index.projection.table_generations import (
-    initialize_books,
-    read_generation_state,
-)
 from tallystick.services.books.index.rebuild import rebuild_if_outdated
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
@@ -72,8 +55,25 @@ from tallystick.services.books.sync.progress import record_progress
 from tallystick.services.books.sync.proof_collector import ProofCollector
 from tallystick.services.books.sync.range_source import FullBlockSource, RangeSource
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
-from tallystick.services.db.connections import Database, write_when_reachable
-from tallystick.services.db.leases import Lease
+from tallystick.services.database.blocks.block_ranges import (
+    load_blocks_from,
+    load_validator_set_changes,
+    store_conflicting_range,
+    store_ranges,
+)
+from tallystick.services.database.blocks.certified_block import VerifiedRange
+from tallystick.services.database.generations.table_generations import (
+    initialize_books,
+    read_generation_state,
+)
+from tallystick.services.database.migration_runner import check_migration_allowed
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.shard import record_or_check_shard
+from tallystick.services.database.store import payment_traces
+from tallystick.services.database.tables.ledger import FORMAT
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.sql.connections import Database, write_when_reachable
+from tallystick.services.sql.leases import Lease
 
 WAIT_MS: Final = 5_000
 """How long a node may wait for its next block before another is tried. An idle network makes one a

@@ -21,7 +21,7 @@ from tallystick.network.wire.ids import Link
 from tallystick.network.wire.keys import verify_vote
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.maintenance.verify.validator_sets import Epochs
-from tallystick.services.books.index.certified_block import VerifiedRange, blocks_from_range
+from tallystick.services.database.blocks.certified_block import VerifiedRange, blocks_from_range
 
 
 class WrongNetwork(Refused):

@@ -26,10 +26,10 @@ from tallystick.network.proofs.validator_set import MemberSet
 from tallystick.network.proofs.verification_result import require_proof
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.index.certified_block import VerifiedRange, blocks_from_page
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, DivergentHistory
 from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.node_selection import HistoryUnavailable
+from tallystick.services.database.blocks.certified_block import VerifiedRange, blocks_from_page
 
 HEDGE_S: Final = 0.4
 """How long the first f co-signers get before all other validators are asked too."""

@@ -13,15 +13,6 @@ from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.wire import json_codec
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.permanent_tables import FEED_EVIDENCE
-from tallystick.services.books.database.tables import define_generation_tables
-from tallystick.services.books.index.block_store.block_ranges import load_validator_set_changes
-from tallystick.services.books.index.certified_block import VerifiedRange
-from tallystick.services.books.index.incoming_findings import (
-    read_proven_height,
-    store_feed_findings,
-)
-from tallystick.services.books.index.projection.table_generations import read_generation_state
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
     list_open_alerts_of_kind,
@@ -32,7 +23,13 @@ from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
 from tallystick.services.books.sync.feed_reader import FeedFault, FeedReader, FeedValidators
 from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.block_ranges import load_validator_set_changes
+from tallystick.services.database.blocks.certified_block import VerifiedRange
+from tallystick.services.database.generations.table_generations import read_generation_state
+from tallystick.services.database.incoming_findings import read_proven_height, store_feed_findings
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import FEED_EVIDENCE
+from tallystick.services.sql.connections import Database
 
 POLL_INTERVAL_S: Final = 0.2
 """Every bank polls, and each page costs f+1 validators a request and a signature."""

@@ -18,16 +18,7 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.trust import get_shared_trust
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.gap_tables import BASE_STATES, Gap
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard import resolve_configured_shard
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index import base_store, rebuild
-from tallystick.services.books.index.block_store.block_ranges import load_validator_set_changes
-from tallystick.services.books.index.certified_block import VerifiedRange
-from tallystick.services.books.index.incoming_findings import skip_feed_findings
-from tallystick.services.books.queries.gaps import list_blocking_gaps
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
     list_open_alerts_of_kind,
@@ -39,6 +30,15 @@ from tallystick.services.books.sync.feed_source import BankFeed
 from tallystick.services.books.sync.node_client import Node, NodeConnections
 from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import HistoryUnavailable, NodeSelector
+from tallystick.services.database.blocks.block_ranges import load_validator_set_changes
+from tallystick.services.database.blocks.certified_block import VerifiedRange
+from tallystick.services.database.incoming_findings import skip_feed_findings
+from tallystick.services.database.queries.gaps import list_blocking_gaps
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard import resolve_configured_shard
+from tallystick.services.database.tables.gaps import BASE_STATES, Gap
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.runtime.books_config import BooksConfig
 
 RETRY_S: Final = 30.0
 """Pause before the nodes are asked again for a gap, since an operator may restore an archive."""

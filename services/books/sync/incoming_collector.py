@@ -17,16 +17,16 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.incoming_findings import IncomingBatch, IncomingHead, verify_batch
 from tallystick.network.wire.errors import Refused
 from tallystick.services.books.index.base_store import read_last_base_height
-from tallystick.services.books.index.incoming_findings import (
+from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
+from tallystick.services.books.sync.node_client import NodeRequestError
+from tallystick.services.database.incoming_findings import (
     GAP_ALERT,
     Gap,
     record_findings_log_head,
     store_batches,
 )
-from tallystick.services.books.sync.alerts import BooksAlertKind, raise_alert, resolve_alert
-from tallystick.services.books.sync.node_client import NodeRequestError
-from tallystick.services.db.changes import Topic
-from tallystick.services.db.connections import Database
+from tallystick.services.sql.changes import Topic
+from tallystick.services.sql.connections import Database
 
 POLL_INTERVAL_S: Final = 2.0
 """Pause between rounds. A round without new findings costs a node one state proof."""

@@ -29,9 +29,9 @@ from tallystick.network.proofs.trust import Trust
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.app.node_token import read_token
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.shard import resolve_configured_shard
+from tallystick.services.database.shard import resolve_configured_shard
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.runtime.node_token import read_token
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.errors import BadFile, WalletError
 from tallystick.wallet.history.streaming_response import open_stream

@@ -11,8 +11,6 @@ from tallystick.network.proofs.receipts import EpochStep
 from tallystick.network.proofs.verification_result import require_proof
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, MissingFindings
 from tallystick.services.books.sync.node_client import (
     NodeConnections,
@@ -21,6 +19,8 @@ from tallystick.services.books.sync.node_client import (
 )
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.range_source import FullBlockSource, RangeSource
+from tallystick.services.database.blocks.certified_block import VerifiedRange
+from tallystick.services.runtime.books_config import BooksConfig
 
 FETCH_S: Final = 120.0
 """Time after which a range that no node has delivered counts as unavailable."""

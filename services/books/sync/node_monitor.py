@@ -12,11 +12,11 @@ import structlog
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.app.node_token import read_token
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.index.node_status import NodeState, store_node_states
 from tallystick.services.books.sync.node_client import select_nodes
-from tallystick.services.db.connections import Database
+from tallystick.services.database.node_status import NodeState, store_node_states
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.runtime.node_token import read_token
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.core.tx_builder import Terms
 from tallystick.wallet.reads.node_reader import NodeStatus, Reader
 from tallystick.wallet.transport.app_token import AppToken

@@ -4,18 +4,9 @@ checks.
 
 from dataclasses import dataclass
 
-from sqlalchemy import (
-    Connection,
-    bindparam,
-    insert,
-    inspect,
-    select,
-    update,
-)
+from sqlalchemy import Connection, bindparam, insert, inspect, select, update
 
-from tallystick.services.books.database.permanent_tables import (
-    FOLLOWER_PROGRESS,
-)
+from tallystick.services.database.tables.permanent import FOLLOWER_PROGRESS
 
 _UPDATE = update(FOLLOWER_PROGRESS).values(
     payments=FOLLOWER_PROGRESS.c.payments + bindparam("added")

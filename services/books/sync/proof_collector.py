@@ -15,7 +15,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.services.books.index.account_proofs import find_accounts_due_for_proof, store_proof
 from tallystick.services.books.sync.node_client import NodeRequestError
-from tallystick.services.db.connections import Database
+from tallystick.services.sql.connections import Database
 
 POLL_INTERVAL_S: Final = 60.0
 """Interval between checks for due proofs. A proof may therefore be up to a minute late."""

@@ -8,10 +8,10 @@ from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRange
-from tallystick.services.books.index.block_store.block_ranges import is_following_feed
-from tallystick.services.books.index.certified_block import VerifiedRange
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier, MissingFindings
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.block_ranges import is_following_feed
+from tallystick.services.database.blocks.certified_block import VerifiedRange
+from tallystick.services.sql.connections import Database
 
 RANGES_WITHOUT_FINDINGS: Final = 32
 """Ranges that are accepted without findings once no node had them. Each search takes a second."""

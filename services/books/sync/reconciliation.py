@@ -17,10 +17,6 @@ from sqlalchemy.exc import SQLAlchemyError
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard_access import find_foreign_bank
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_history import read_balances
 from tallystick.services.books.sync.alerts import (
     BooksAlertKind,
     list_open_alerts_of_kind,
@@ -29,7 +25,11 @@ from tallystick.services.books.sync.alerts import (
 )
 from tallystick.services.books.sync.node_client import NodeRequestError, ProvenBalances
 from tallystick.services.books.sync.progress import record_reconciled_height
-from tallystick.services.db.changes import Topic
+from tallystick.services.database.queries.account_history import read_balances
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard_access import find_foreign_bank
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.changes import Topic
 
 ACCOUNTS_PER_ROUND: Final = 8
 """Accounts per round: those with open alerts first, then recently active ones, then the next in

@@ -17,26 +17,26 @@ from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.receipts import EPOCH_STEP, EpochStep
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.permanent_tables import EPOCHS, RECORDS
-from tallystick.services.books.database.shard import Shard, covers_shard, load_shard
 from tallystick.services.books.index import rebuild
 from tallystick.services.books.index.base_store import read_last_base_height
-from tallystick.services.books.index.block_store.block_ranges import (
+from tallystick.services.books.index.projection.block_writer import BlockWriter
+from tallystick.services.books.sync.node_history import NodeHistory
+from tallystick.services.database.blocks.block_ranges import (
     load_stored_range,
     load_validator_set_changes,
 )
-from tallystick.services.books.index.block_store.stored_range import (
+from tallystick.services.database.blocks.stored_range import (
     StoredRange,
     encode_full_range,
     encode_pruned_range,
 )
-from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.books.index.projection.table_generations import (
+from tallystick.services.database.generations.table_generations import (
     GenerationState,
     read_generation_state,
 )
-from tallystick.services.books.sync.node_history import NodeHistory
-from tallystick.services.db.connections import Database
+from tallystick.services.database.shard import Shard, covers_shard, load_shard
+from tallystick.services.database.tables.permanent import EPOCHS, RECORDS
+from tallystick.services.sql.connections import Database
 
 BLOCKS_MAX: Final = 5_000
 """Blocks after which a transaction is committed, if they are nearly empty."""

@@ -16,10 +16,51 @@ from aiohttp import web
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.markers import MarkerFilter
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.unknown_entries import EntryStatus
-from tallystick.services.books.database.view_models import (
+from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals
+from tallystick.services.books.web.formatting import Day, active_hours
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.markers import MarkerFilter
+from tallystick.services.database.queries.account_history import history
+from tallystick.services.database.queries.account_lookup import get_limit_usage
+from tallystick.services.database.queries.bank_accounts import (
+    derive_root_account,
+    get_settlement_accounts,
+    list_blocked_funds_accounts,
+)
+from tallystick.services.database.queries.bank_history import BankState, load_bank_history
+from tallystick.services.database.queries.bank_positions import list_bank_positions
+from tallystick.services.database.queries.business_dates import (
+    BusinessPeriod,
+    find_assets_with_calendar,
+    get_business_period,
+    get_current_business_date,
+)
+from tallystick.services.database.queries.entry_advice import advice_for_entry
+from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.queries.name_lookup import (
+    lookup_asset_number,
+    parties_by_number,
+    require_readable_account,
+)
+from tallystick.services.database.queries.payee_names import BLOCKED_FUNDS
+from tallystick.services.database.queries.payments import get_payment, list_payments
+from tallystick.services.database.queries.periods import resolve_period, snapshot_as_of
+from tallystick.services.database.queries.queues import load_funds
+from tallystick.services.database.queries.rejection_advice import Advice
+from tallystick.services.database.queries.resubmissions import find_resubmission
+from tallystick.services.database.queries.running_totals import fetch_running_totals
+from tallystick.services.database.queries.statements import (
+    Turnover,
+    build_empty_totals,
+    compute_turnover,
+    fetch_balance_curve,
+    fetch_period_balance_curve,
+    fetch_statement_totals,
+)
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.unknown_entries import EntryStatus
+from tallystick.services.database.view_models import (
     AsOf,
     Asset,
     IndexedPayment,
@@ -31,48 +72,7 @@ from tallystick.services.books.database.view_models import (
     Totals,
     Usage,
 )
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.account_lookup import get_limit_usage
-from tallystick.services.books.queries.bank_accounts import (
-    derive_root_account,
-    get_settlement_accounts,
-    list_blocked_funds_accounts,
-)
-from tallystick.services.books.queries.bank_history import BankState, load_bank_history
-from tallystick.services.books.queries.bank_positions import list_bank_positions
-from tallystick.services.books.queries.business_dates import (
-    BusinessPeriod,
-    find_assets_with_calendar,
-    get_business_period,
-    get_current_business_date,
-)
-from tallystick.services.books.queries.entry_advice import advice_for_entry
-from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.name_lookup import (
-    lookup_asset_number,
-    parties_by_number,
-    require_readable_account,
-)
-from tallystick.services.books.queries.payee_names import BLOCKED_FUNDS
-from tallystick.services.books.queries.payments import get_payment, list_payments
-from tallystick.services.books.queries.periods import resolve_period, snapshot_as_of
-from tallystick.services.books.queries.rejection_advice import Advice
-from tallystick.services.books.queries.resubmissions import find_resubmission
-from tallystick.services.books.queries.running_totals import fetch_running_totals
-from tallystick.services.books.queries.statements import (
-    Turnover,
-    build_empty_totals,
-    compute_turnover,
-    fetch_balance_curve,
-    fetch_period_balance_curve,
-    fetch_statement_totals,
-)
-from tallystick.services.books.treasury.queues.pages import QueueTotal, load_queue_totals
-from tallystick.services.books.treasury.queues.queries import load_funds
-from tallystick.services.books.web.formatting import Day, active_hours
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.visibility import Viewer
 
 RECENT_LINES_MAX: Final = 20
 REJECTION_GROUPS_MAX: Final = 6

@@ -13,7 +13,7 @@ from zoneinfo import ZoneInfo
 
 from tallystick.common.time_units import HOUR_MS
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.books.queries.rejection_advice import format_money
+from tallystick.services.database.queries.rejection_advice import format_money
 
 _YEAR_MAX: Final = 9998
 _GERMAN: Final = re.compile(r"(\d{1,2})\.\s?(\d{1,2})\.\s?(\d{4})", re.ASCII)

@@ -13,10 +13,10 @@ from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import BY_CODE
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.markers import MarkerFilter, has_gateway_code
-from tallystick.services.books.queries.filters import ListView, PaymentQuery
 from tallystick.services.books.web.formatting import Zone
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.markers import MarkerFilter, has_gateway_code
+from tallystick.services.database.queries.filters import ListView, PaymentQuery
 
 PAGE_SIZE: Final = 50
 STATES: Final = {

@@ -13,7 +13,6 @@ from aiohttp import BodyPartReader, web
 
 from tallystick.network.wire.errors import Refused
 from tallystick.server.bounds import TOKEN_BYTES_MAX
-from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.web.oidc_login import SIGN_IN_TIMEOUT_MS, PendingSignIn
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import (
@@ -33,6 +32,7 @@ from tallystick.services.books.web.sessions import (
     set_cookie,
     set_session_cookie,
 )
+from tallystick.services.database.store.access_log import AccessAction
 from tallystick.wallet.tabular.text_encoding import decode_secret
 
 FIELD_BYTES_MAX: Final = 2 * TOKEN_BYTES_MAX

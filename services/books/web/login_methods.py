@@ -13,8 +13,8 @@ from tallystick.common.fallback_tokens import read_unverified_claims
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.auth.tokens import Principal, Scope, TokenVerifier, derive_token_id
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.web.sessions import Identity
+from tallystick.services.database.visibility import Viewer
 
 SESSION_MS_MAX: Final = 12 * 3_600_000
 """A session covers one working day at most, because a token from a file can last a year."""

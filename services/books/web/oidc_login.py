@@ -35,9 +35,9 @@ from tallystick.server.auth.tokens import (
     UnknownKey,
     verify_and_decode_claims,
 )
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.web.login_methods import build_identity
 from tallystick.services.books.web.sessions import Identity
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.tabular.text_encoding import decode_secret
 
 SIGN_IN_TIMEOUT_MS: Final = 15 * 60_000

@@ -12,8 +12,8 @@ from aiohttp import hdrs
 
 from tallystick.server.http.route import Endpoint, Handler
 from tallystick.services.books.api.shard_routing import ShardScope
-from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.web.request_context import PageHandler, require_sign_in
+from tallystick.services.database.store.access_log import AccessAction
 
 H = TypeVar("H", bound=Handler)
 _ALL_METHODS: Final = (hdrs.METH_GET, hdrs.METH_HEAD, hdrs.METH_POST)

@@ -24,13 +24,6 @@ from tallystick.services.books.api.access_recorder import AccessRecorder
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import MIN_HEIGHT
 from tallystick.services.books.api.shard_routing import ShardScope, require_page_on_shard
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.access_log import AccessAction
-from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.database.visibility import Officer, Viewer, require_officer
-from tallystick.services.books.queries.payee_names import load_account_names, with_payee_names
-from tallystick.services.books.queries.periods import snapshot_as_of
 from tallystick.services.books.web.formatting import Day, Zone
 from tallystick.services.books.web.login_methods import SignIn
 from tallystick.services.books.web.oidc_login import OidcSignIn
@@ -42,6 +35,13 @@ from tallystick.services.books.web.sessions import (
     delete_cookie,
 )
 from tallystick.services.books.web.templating import PageRenderer
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.queries.payee_names import load_account_names, with_payee_names
+from tallystick.services.database.queries.periods import snapshot_as_of
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.access_log import AccessAction
+from tallystick.services.database.view_models import AsOf
+from tallystick.services.database.visibility import Officer, Viewer, require_officer
 from tallystick.wallet.core.approval_terms import approval_validity_ms
 from tallystick.wallet.core.tx_builder import Terms
 

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.database.visibility import Viewer
 
 SESSION_COOKIE: Final = "__Host-books"
 SESSION_OVERFLOW_COOKIE: Final = "__Host-books-more"

@@ -18,11 +18,6 @@ from markupsafe import Markup
 from tallystick.contracts.aml.explanations import format_restrictions
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import asset_decimals, format_amount
-from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.database.visibility import ComplianceDetail
-from tallystick.services.books.queries import limit_findings, rejection_advice
-from tallystick.services.books.queries.bank_decisions import describe_status
-from tallystick.services.books.queries.entry_advice import DAY_CLOSED_ADVICE, advice_for_entry
 from tallystick.services.books.web import formatting
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.sessions import (
@@ -32,6 +27,11 @@ from tallystick.services.books.web.sessions import (
     get_browser_id,
     set_cookie,
 )
+from tallystick.services.database.queries import limit_findings, rejection_advice
+from tallystick.services.database.queries.bank_decisions import describe_status
+from tallystick.services.database.queries.entry_advice import DAY_CLOSED_ADVICE, advice_for_entry
+from tallystick.services.database.view_models import AsOf
+from tallystick.services.database.visibility import ComplianceDetail
 from tallystick.wallet.core.change_description import RULE_SCOPES, format_score, format_score_rule
 
 WEB_FOLDER: Final = Path(__file__).parent

@@ -14,20 +14,20 @@ from tallystick.common.errors import require_present
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.services.books.api.events import StreamSubscription, read_subscribed_events
 from tallystick.services.books.api.serializers import serialize_history_entry
-from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition, decode_position
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.approval_events import read_last_event_number
-from tallystick.services.books.database.store.approvals import (
+from tallystick.services.books.webhooks.subscriptions import APPROVAL_SIDE, Webhook
+from tallystick.services.books.webhooks.worker import Event
+from tallystick.services.database.cursor import INDEX_MAX, LedgerPosition, decode_position
+from tallystick.services.database.queries.limit_findings import omit_screening
+from tallystick.services.database.queries.pending_events import PendingEvent
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.approval_events import read_last_event_number
+from tallystick.services.database.store.approvals import (
     StoredApproval,
     load_approvals,
     visibility_condition,
 )
-from tallystick.services.books.database.store.tables import APPROVAL_EVENTS, APPROVALS
-from tallystick.services.books.database.view_models import Line, Page
-from tallystick.services.books.queries.limit_findings import omit_screening
-from tallystick.services.books.queries.pending_events import PendingEvent
-from tallystick.services.books.webhooks.subscriptions import APPROVAL_SIDE, Webhook
-from tallystick.services.books.webhooks.worker import Event
+from tallystick.services.database.tables.user_data import APPROVAL_EVENTS, APPROVALS
+from tallystick.services.database.view_models import Line, Page
 from tallystick.wallet.core.tx_builder import Terms
 
 PAYMENT_EVENT_TYPE: Final = "payment"

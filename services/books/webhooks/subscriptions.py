@@ -14,21 +14,21 @@ from sqlalchemy import ColumnElement, Connection, Row, and_, delete, func, inser
 from tallystick.network.proofs.pending_events import EVENT_NUMBER_MAX
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import decode_position, parse_position
-from tallystick.services.books.database.store.approval_events import read_last_event_number
-from tallystick.services.books.database.store.encryption import (
+from tallystick.services.books.webhooks.signatures import generate_secret
+from tallystick.services.database.cursor import decode_position, parse_position
+from tallystick.services.database.queries.pending_events import PAYMENTS_ONLY
+from tallystick.services.database.store.approval_events import read_last_event_number
+from tallystick.services.database.store.encryption import (
     BANK_PERSON_MARK,
     WEBHOOK_PURPOSE,
     decode_person_ids,
     encode_person_ids,
     lookup_account_owners,
 )
-from tallystick.services.books.database.store.tables import DELIVERIES, WEBHOOKS
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.pending_events import PAYMENTS_ONLY
-from tallystick.services.books.webhooks.signatures import generate_secret
-from tallystick.services.db.changes import Topic, announce
+from tallystick.services.database.tables.user_data import DELIVERIES, WEBHOOKS
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic, announce
 
 PER_PRINCIPAL_MAX: Final = 16
 """Maximum number of webhooks per principal."""

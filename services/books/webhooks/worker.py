@@ -20,10 +20,10 @@ from tallystick.network.wire.errors import Refused
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.delivery import DeliveryAttempt, WebhookSender
 from tallystick.services.books.webhooks.subscriptions import Delivery, Webhook
-from tallystick.services.db.changes import Topic
-from tallystick.services.db.connections import Database
-from tallystick.services.db.leases import Lease
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic
+from tallystick.services.sql.connections import Database
+from tallystick.services.sql.leases import Lease
 
 RELOAD_S: Final = 30.0
 """Interval at which a webhook is read again, with its current secrets."""

@@ -11,9 +11,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.fraud_dispositions import list_dispositions
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.store.fraud_dispositions import list_dispositions
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.history.cells import OTHER_BANK

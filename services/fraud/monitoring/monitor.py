@@ -18,13 +18,8 @@ from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import HOUR_MS
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.compliance.alerts.store import (
-    AlertDetails,
-    AlertSide,
-    AlertSource,
-    NewAlert,
-)
-from tallystick.services.books.compliance.alerts.tables import ALERTS
+from tallystick.services.compliance.alerts import AlertDetails, AlertSide, AlertSource, NewAlert
+from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.model_approval import FileOpener, open_local_file

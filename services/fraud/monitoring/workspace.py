@@ -9,7 +9,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.genesis import Genesis
 from tallystick.network.wire.money import asset_decimals
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.config import FraudConfig, load_feature_settings, query_books
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.history.cells import parse_bank

@@ -6,9 +6,9 @@ from typing import Any, NamedTuple
 
 from sqlalchemy import Select, Table, bindparam, select
 
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.bank_accounts import get_settlement_accounts
-from tallystick.services.db.batches import batched
+from tallystick.services.database.queries.bank_accounts import get_settlement_accounts
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.sql.batches import batched
 
 
 class AccountHolder(NamedTuple):

@@ -7,13 +7,13 @@ from sqlalchemy import Connection, inspect
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.identifier_codes import parse_free_form_bic
 from tallystick.network.wire.bank_directory import Banks
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.screening.hits import (
     ListMatch,
     ScreenedParty,
     count_hits,
     count_reopened_hits,
 )
-from tallystick.services.books.compliance.screening.lists import (
+from tallystick.services.compliance.screening.lists import (
     SILENT_MS,
     ListVersion,
     Progress,
@@ -22,8 +22,8 @@ from tallystick.services.books.compliance.screening.lists import (
     list_versions,
     load_progress,
 )
-from tallystick.services.books.compliance.screening.tables import SETTINGS
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.screening import SETTINGS
 from tallystick.services.fraud.screening.bank_parties import CUSTOMER
 from tallystick.services.fraud.screening.loaded_lists import load_lists
 from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetails

@@ -11,33 +11,30 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Restrict
-from tallystick.services.books.compliance.cases.payment_enforcement import (
+from tallystick.services.compliance.cases.payment_enforcement import (
     UNFUNDED,
     Enforcement,
     has_unique_uetr,
     read_enforcement,
     was_released_manually,
 )
-from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
-from tallystick.services.books.compliance.restores.reopening import read_restored_ms
-from tallystick.services.books.compliance.screening.lists import read_current_digest
-from tallystick.services.books.compliance.screening.requests import (
-    delete_requests,
-    inbound_message_key,
-)
-from tallystick.services.books.compliance.screening.stopped_payments import (
+from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
+from tallystick.services.compliance.restores.reopening import read_restored_ms
+from tallystick.services.compliance.screening.lists import read_current_digest
+from tallystick.services.compliance.screening.requests import delete_requests, inbound_message_key
+from tallystick.services.compliance.screening.stopped_payments import (
     PaymentState,
     StoppedPayment,
     load_payment_hit_states,
     load_stopped_payments,
     update_payment,
 )
-from tallystick.services.books.compliance.screening.tables import REQUESTS, STOPPED
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.access_log import lock_access_log_head
-from tallystick.services.books.queries.active_limits import get_protocol_level
-from tallystick.services.db.changes import Topic, announce
+from tallystick.services.database.queries.active_limits import get_protocol_level
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.tables.screening import REQUESTS, STOPPED
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.sql.changes import Topic, announce
 
 BATCH_SIZE: Final = 50
 RECHECK_MS: Final = 1_000

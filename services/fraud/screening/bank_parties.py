@@ -12,24 +12,23 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, func, select
 
-from tallystick.services.books.compliance.cases.freezes import read_credit_freezes
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.cases.freezes import read_credit_freezes
+from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
     BlockedPayment,
     Hit,
     ScreenedParty,
     list_uncleared_hits,
 )
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     inbound_message_key,
     load_requests,
     outgoing_request_key,
 )
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
-from tallystick.services.db.batches import batched
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.screening.account_holders import AccountHolders
 from tallystick.services.personal_data import payee_directory
 from tallystick.services.personal_data.account_links import LinkedIds
@@ -40,6 +39,7 @@ from tallystick.services.personal_data.identifiers import (
 )
 from tallystick.services.personal_data.payee_directory import PAYEES, Entry
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 
 CUSTOMER: Final = "customer"
 """The role of a directory entry whose account is at the bank itself."""

@@ -5,12 +5,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.app.reader import open_books_reader
-from tallystick.services.books.config import load_config as load_books
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import load_config as load_books
+from tallystick.services.runtime.books_database import open_books_reader
 
 
 @asynccontextmanager

@@ -6,10 +6,10 @@ from typing import Final
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.app.node_token import read_token
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.screening.enforcement import Control
 from tallystick.services.fraud.validator_access import locate_network_and_token
+from tallystick.services.runtime.node_token import read_token
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approvals import Signer, sign_transaction
 from tallystick.wallet.core.outcomes import Rejected, Settled

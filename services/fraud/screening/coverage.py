@@ -10,16 +10,16 @@ from tallystick.network.proofs.governance_records import ATTESTER
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import LimitRow
-from tallystick.services.books.compliance.screening.lists import list_versions
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.limit_rows import (
+from tallystick.services.compliance.screening.lists import list_versions
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.limit_rows import (
     get_bank_role_holders,
     list_active_limit_sets,
 )
-from tallystick.services.books.queries.name_lookup import lookup_account_bank
-from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.database.queries.name_lookup import lookup_account_bank
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.visibility import Viewer
 
 TIERS: Final = range(4)
 

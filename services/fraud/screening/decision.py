@@ -5,7 +5,7 @@ from dataclasses import InitVar, dataclass
 from typing import Final, NamedTuple
 
 from tallystick.common.errors import invariant
-from tallystick.services.books.compliance.screening.hits import HitState, ListMatch, ScreenedParty
+from tallystick.services.compliance.screening.hits import HitState, ListMatch, ScreenedParty
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 
 _TOKEN: Final = object()

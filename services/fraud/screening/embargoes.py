@@ -11,8 +11,8 @@ from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.identifier_codes import find_country_error
-from tallystick.services.books.compliance.screening.hits import ListMatch
-from tallystick.services.books.compliance.screening.lists import (
+from tallystick.services.compliance.screening.hits import ListMatch
+from tallystick.services.compliance.screening.lists import (
     EMBARGO_LIST,
     list_versions,
     load_list_content,

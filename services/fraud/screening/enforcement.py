@@ -25,33 +25,31 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Attest, Restrict, Subject
 from tallystick.network.wire.transactions.controls import PauseAction, RestrictionFlag
-from tallystick.services.books.compliance.cases import freezes
-from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
-from tallystick.services.books.compliance.cases.payment_enforcement import MANUAL_RELEASE
-from tallystick.services.books.compliance.cases.pending_payments import (
+from tallystick.services.compliance.cases import freezes
+from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
+from tallystick.services.compliance.cases.payment_enforcement import MANUAL_RELEASE
+from tallystick.services.compliance.cases.pending_payments import (
     BankPayment,
     find_pending_hits,
     list_pending_payments,
     load_pending_payments,
 )
-from tallystick.services.books.compliance.restrictions import find_customer
-from tallystick.services.books.compliance.screening.hits import Hit, HitState, load_hits
-from tallystick.services.books.compliance.screening.lists import list_versions
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.restrictions import find_customer
+from tallystick.services.compliance.screening.hits import Hit, HitState, load_hits
+from tallystick.services.compliance.screening.lists import list_versions
+from tallystick.services.compliance.screening.requests import (
     extend_request_expiry,
     outgoing_request_key,
 )
-from tallystick.services.books.compliance.screening.stopped_payments import StoppedPayment
-from tallystick.services.books.compliance.screening.tables import BLOCKED, STOPPED
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.name_lookup import load_parties_by_account
-from tallystick.services.books.queries.protocol_upgrades import (
+from tallystick.services.compliance.screening.stopped_payments import StoppedPayment
+from tallystick.services.database.queries.name_lookup import load_parties_by_account
+from tallystick.services.database.queries.protocol_upgrades import (
     find_binding_orders_position,
     find_upgrade_position,
 )
-from tallystick.services.db.batches import batched
-from tallystick.services.db.changes import FALLBACK_S, Topic, change_rows
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.screening import BLOCKED, STOPPED
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening.amount_blocking import AmountBlocking
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
@@ -61,6 +59,8 @@ from tallystick.services.fraud.screening.pending_checks import (
     describe_pending_payment,
 )
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.changes import FALLBACK_S, Topic, change_rows
 from tallystick.wallet.core.tx_builder import Terms, build_envelope
 
 Control: TypeAlias = Attest | Restrict

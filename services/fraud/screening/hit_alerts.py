@@ -6,14 +6,14 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import Connection, func, select
 
-from tallystick.services.books.compliance.alerts.store import (
+from tallystick.services.compliance.alerts import (
     AlertDetails,
     AlertSide,
     AlertSource,
     NewAlert,
     raise_alerts,
 )
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
     Hit,
     HitState,
@@ -24,14 +24,14 @@ from tallystick.services.books.compliance.screening.hits import (
     link_account,
     load_hits_for_people,
 )
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.requests import (
     attempt_request_key,
     discard_clear_results,
     inbound_message_key,
     split_request_key,
     withhold_message,
 )
-from tallystick.services.books.compliance.screening.stopped_payments import stop_payment
+from tallystick.services.compliance.screening.stopped_payments import stop_payment
 from tallystick.services.personal_data.vault import Vault
 
 DESCRIBED_MAX: Final = 10

@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 from sqlalchemy import Connection, Select, Table, bindparam, exists, select, update
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.compliance.screening import requests as screening_requests
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.screening import requests as screening_requests
+from tallystick.services.compliance.screening.hits import (
     ANY_ACCOUNT,
     BlockedPayment,
     Hit,
@@ -23,23 +23,22 @@ from tallystick.services.books.compliance.screening.hits import (
     holds_back_hits,
     list_uncleared_hits,
 )
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.requests import (
     FOREVER_MS,
     ScreeningRequest,
     split_request_key,
 )
-from tallystick.services.books.compliance.screening.stopped_payments import (
+from tallystick.services.compliance.screening.stopped_payments import (
     StoppedPayment,
     find_stopped_payments,
     load_payment_hit_states,
     update_payment,
 )
-from tallystick.services.books.compliance.screening.tables import REQUESTS
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.access_log import lock_access_log_head
-from tallystick.services.books.ethereum.digest_cache import DigestCache
-from tallystick.services.db.changes import Topic, change_rows
+from tallystick.services.database.blocks.digest_cache import DigestCache
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.fraud.payment_record import ObservedPayment
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.fraud.screening.decision import (
@@ -48,12 +47,10 @@ from tallystick.services.fraud.screening.decision import (
     decide_payment,
     is_clear,
 )
-from tallystick.services.fraud.screening.hit_alerts import (
-    Finding,
-    record_findings,
-)
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.sql.changes import Topic, change_rows
 
 PAGE_SIZE: Final = 250
 """Number of messages that are screened in one step."""

@@ -15,10 +15,10 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.receipts import Cause, Status
 from tallystick.network.wire.transactions import Instruction, Payment, Transfer
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
-from tallystick.services.books.compliance.screening.hits import BlockedPayment
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.periods import height_expression
+from tallystick.services.compliance.limits.past_assessments import PastAssessments
+from tallystick.services.compliance.screening.hits import BlockedPayment
+from tallystick.services.database.queries.periods import height_expression
+from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings

@@ -15,14 +15,14 @@ from typing import Final
 from sqlalchemy import select
 
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.cases.pending_payments import list_pending_payments
-from tallystick.services.books.compliance.screening.lists import SILENT_MS, load_progress
-from tallystick.services.books.database.cursor import last_block_position
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.db.batches import batched
+from tallystick.services.compliance.cases.pending_payments import list_pending_payments
+from tallystick.services.compliance.screening.lists import SILENT_MS, load_progress
+from tallystick.services.database.cursor import last_block_position
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.fraud.config import SCORE_VALIDITY_MS
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
+from tallystick.services.sql.batches import batched
 
 SIGNING_MARGIN_MS: Final = 30_000
 """How long after its screening began a payment's attestation may be dated."""

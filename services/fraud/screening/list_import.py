@@ -14,27 +14,27 @@ from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
-from tallystick.services.books.compliance.screening.lists import (
+from tallystick.services.compliance.screening.lists import (
     EMBARGO_LIST,
     ListVersion,
     activate_list,
     deactivate_list,
     list_versions,
 )
-from tallystick.services.books.compliance.screening.policy import Delisting
-from tallystick.services.books.compliance.screening.signed_log import (
+from tallystick.services.compliance.screening.policy import Delisting
+from tallystick.services.compliance.screening.signed_log import (
     list_proposals,
     lock_policy,
     request_change,
 )
-from tallystick.services.books.compliance.screening.tables import LIST_NAME_MAX
-from tallystick.services.books.database.store.access_log import (
+from tallystick.services.database.store.access_log import (
     OPERATOR_AUTHOR,
     Access,
     AccessAction,
     append_access_log_entry,
     lock_access_log_head,
 )
+from tallystick.services.database.tables.screening import LIST_NAME_MAX
 from tallystick.services.fraud.screening import ofac
 from tallystick.services.fraud.screening.entries import SanctionsList, encode_entries
 from tallystick.services.fraud.screening.list_removals import log_import

@@ -8,14 +8,9 @@ import msgspec
 from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.compliance.screening import signed_log
-from tallystick.services.books.compliance.screening.lists import ListVersion, load_list_content
-from tallystick.services.books.compliance.screening.policy import (
-    Delisting,
-    Listing,
-    Mark,
-    get_subject,
-)
+from tallystick.services.compliance.screening import signed_log
+from tallystick.services.compliance.screening.lists import ListVersion, load_list_content
+from tallystick.services.compliance.screening.policy import Delisting, Listing, Mark, get_subject
 from tallystick.services.fraud.screening.entries import ListEntry, decode_entries
 
 

@@ -10,25 +10,24 @@ from msgspec.structs import replace
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.screening.hits import (
     FREEZE_MATCH,
     FROZEN_CUSTOMER,
     REMITTANCE_TEXT,
     ListMatch,
     ScreenedParty,
 )
-from tallystick.services.books.compliance.screening.lists import (
+from tallystick.services.compliance.screening.lists import (
     ListVersion,
     compute_current_digest,
     compute_lists_digest,
     load_list_content,
 )
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.requests import (
     DOCUMENT_PREFIX,
     LOST_NAMES,
     OTHER_FIELDS,
 )
-from tallystick.services.db.connections import Database
 from tallystick.services.fraud.screening.bank_parties import RESTRICTED
 from tallystick.services.fraud.screening.embargoes import build_embargo_match
 from tallystick.services.fraud.screening.entries import decode_entries
@@ -36,6 +35,7 @@ from tallystick.services.fraud.screening.free_text import PhraseFinder
 from tallystick.services.fraud.screening.name_index import Match, NameIndex
 from tallystick.services.fraud.screening.namesakes import NO_DETAILS, PartyDetails
 from tallystick.services.fraud.screening.normalization import normalize_name
+from tallystick.services.sql.connections import Database
 
 CACHED_NAMES_MAX: Final = 500_000
 """Maximum number of cached results, which take about 150 bytes each."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from tallystick.common.clock import unix_ms
-from tallystick.services.books.compliance.screening.lists import ListVersion
+from tallystick.services.compliance.screening.lists import ListVersion
 
 
 @dataclass(slots=True, eq=False)

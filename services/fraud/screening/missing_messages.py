@@ -10,21 +10,21 @@ from typing import Final
 from sqlalchemy import column, select, table
 
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.cases.credit_legs import (
+from tallystick.services.compliance.cases.credit_legs import (
     build_credits,
     match_messages,
     read_credit_page,
 )
-from tallystick.services.books.compliance.cases.unlisted_hits import (
+from tallystick.services.compliance.cases.unlisted_hits import (
     NO_MESSAGE,
     NO_MESSAGE_REASON,
     Credit,
     hold_credit,
 )
-from tallystick.services.books.compliance.screening.tables import SETTINGS
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.db.server_identity import read_server_identity
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.screening import SETTINGS
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.sql.server_identity import read_server_identity
 
 _SEARCH: Final = table("passed_position", *map(column, ("position", "exempt_banks", "grace_ms")))
 _SEARCH_QUERY: Final = (

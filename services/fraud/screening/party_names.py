@@ -10,15 +10,15 @@ from typing import Final, NamedTuple
 from sqlalchemy import Connection
 
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.books.compliance.screening import requests as screening_requests
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening import requests as screening_requests
+from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.requests import (
     LOST_NAMES,
     ScreeningRequest,
     list_gateway_accounts,
     outgoing_request_key,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.fraud.screening.account_holders import AccountHolder, AccountHolders
 from tallystick.services.fraud.screening.bank_parties import (
     KNOWN_CLEAR,

@@ -15,15 +15,12 @@ from sqlalchemy import select
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.ids import PaymentId
-from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
-from tallystick.services.books.compliance.cases.pending_payments import (
-    BankPayment,
-    find_paused_digests,
-)
-from tallystick.services.books.compliance.screening.lists import list_versions
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.queries.name_lookup import lookup_account_number
+from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
+from tallystick.services.compliance.cases.pending_payments import BankPayment, find_paused_digests
+from tallystick.services.compliance.screening.lists import list_versions
+from tallystick.services.database.queries.name_lookup import lookup_account_number
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.coverage import is_result_required
 from tallystick.services.fraud.screening.decision import collect_evidence, decide_payment, is_clear

@@ -16,16 +16,15 @@ from sqlalchemy import Connection
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.screening import requests as screening_requests
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.lists import (
+from tallystick.services.compliance.screening import requests as screening_requests
+from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.lists import (
     REPORT_INTERVAL_MS,
     Progress,
     compute_lists_digest,
     list_versions,
     report_progress,
 )
-from tallystick.services.db.changes import Topic, Watch
 from tallystick.services.fraud.screening import bank_parties
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.fraud.screening.incoming_payments import IncomingScreening
@@ -33,6 +32,7 @@ from tallystick.services.fraud.screening.late_screening import screen_earlier_pa
 from tallystick.services.fraud.screening.loaded_lists import LoadedLists
 from tallystick.services.fraud.screening.missing_messages import MissingMessages
 from tallystick.services.fraud.screening.screener import Screener
+from tallystick.services.sql.changes import Topic, Watch
 
 PAGE_SIZE: Final = 50
 """Number of directory entries that are screened in one step."""

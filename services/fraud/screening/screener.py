@@ -19,14 +19,14 @@ from sqlalchemy import Connection
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.screening.hits import HitState, ScreenedParty
-from tallystick.services.books.compliance.screening.lists import (
+from tallystick.services.compliance.screening.hits import HitState, ScreenedParty
+from tallystick.services.compliance.screening.lists import (
     ListVersion,
     compute_lists_digest,
     list_versions,
 )
-from tallystick.services.books.compliance.screening.policy import Settings
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.compliance.screening.policy import Settings
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.fraud.screening.bank_parties import EntryReuse, PaymentToScreen
 from tallystick.services.fraud.screening.decision import (
     Evidence,

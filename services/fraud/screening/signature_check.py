@@ -11,35 +11,35 @@ from sqlalchemy import Connection, case, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.compliance.cases.payment_enforcement import Enforcement
-from tallystick.services.books.compliance.cases.unlisted_hits import (
+from tallystick.services.compliance.cases.payment_enforcement import Enforcement
+from tallystick.services.compliance.cases.unlisted_hits import (
     NO_MESSAGE,
     derive_hit_id,
     raise_hit_alert,
 )
-from tallystick.services.books.compliance.screening import releases
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.screening import releases
+from tallystick.services.compliance.screening.hits import (
     RESCREEN_MESSAGES,
     HitState,
     load_hits,
     load_hits_for_people,
 )
-from tallystick.services.books.compliance.screening.lists import ListVersion, list_versions
-from tallystick.services.books.compliance.screening.policy import Policy, Release, Settings
-from tallystick.services.books.compliance.screening.signed_log import lock_policy, read_policy
-from tallystick.services.books.compliance.screening.stopped_payments import (
+from tallystick.services.compliance.screening.lists import ListVersion, list_versions
+from tallystick.services.compliance.screening.policy import Policy, Release, Settings
+from tallystick.services.compliance.screening.signed_log import lock_policy, read_policy
+from tallystick.services.compliance.screening.stopped_payments import (
     FINAL_STATES,
     StoppedPayment,
     update_payment,
 )
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
-from tallystick.services.books.database.store import access_log
-from tallystick.services.db.batches import batched
-from tallystick.services.db.changes import Topic, change_rows
-from tallystick.services.db.connections import Database
+from tallystick.services.database.store import access_log
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.fraud.screening.hit_alerts import Finding
 from tallystick.services.fraud.screening.list_removals import collect_marks, read_entries
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.changes import Topic, change_rows
+from tallystick.services.sql.connections import Database
 
 log = structlog.get_logger("fraud")
 

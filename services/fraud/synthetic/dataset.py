@@ -10,7 +10,7 @@ from random import Random
 from typing import Final
 
 from tallystick.common.time_units import DAY_MS
-from tallystick.services.books.database.cursor import first_block_position
+from tallystick.services.database.cursor import first_block_position
 from tallystick.services.fraud.payment_record import (
     CustomerKind,
     LabelledPayment,

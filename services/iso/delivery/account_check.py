@@ -9,11 +9,10 @@ from sqlalchemy import Executable, Table, select
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent, BankTransfer, CustomerTransfer, Underlying
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.bank_accounts import (
+from tallystick.services.database.queries.bank_accounts import (
     list_pooled_accounts,
 )
-from tallystick.services.db.batches import batched
+from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import PAYMENT_TYPES, build_rejection
 from tallystick.services.iso.messages.bank_codes import is_same_bank
@@ -21,6 +20,7 @@ from tallystick.services.iso.messages.data_subjects import bank_identifier
 from tallystick.services.personal_data.payee_directory import build_lookup_identifier
 from tallystick.services.personal_data.payee_entry import bic_identifier
 from tallystick.services.personal_data.person_keys import KEY_LIST
+from tallystick.services.sql.batches import batched
 
 Directory = Callable[[ReadSnapshot, Collection[str]], Mapping[str, AccountId]]
 """Maps account identifiers to the ledger accounts in this bank's payee directory."""

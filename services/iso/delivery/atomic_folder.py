@@ -18,7 +18,7 @@ from secrets import token_hex
 from typing import Final
 
 from tallystick.common.atomic_files import sync_folder, write_output
-from tallystick.services.db.network_filesystems import detect_file_system
+from tallystick.services.sql.network_filesystems import detect_file_system
 
 STAGING_DIR: Final = ".staged"
 ID_FILE: Final = ".id"

@@ -15,8 +15,7 @@ import structlog
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.header_writer import RespondingBank
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.delivery.account_check import Directory
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.handovers import TimeLimitedSender
@@ -32,6 +31,7 @@ from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.token_file import TokenFile
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.runtime.books_config import BooksConfig
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import WalletError
 

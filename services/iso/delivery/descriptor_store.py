@@ -14,15 +14,15 @@ from tallystick.common.clock import unix_ms
 from tallystick.network.wire.eip712 import Digester
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.db.connections import Database
-from tallystick.services.db.statements import read_rows
+from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.iso.delivery.root_keys import RootKeySource
 from tallystick.services.iso.interbank.gateway_descriptor import (
     CARD,
     GatewayDescriptor,
     verify_descriptor,
 )
-from tallystick.services.iso.store.interbank_tables import HUB_CARDS
+from tallystick.services.sql.connections import Database
+from tallystick.services.sql.statements import read_rows
 
 
 class DescriptorStore:

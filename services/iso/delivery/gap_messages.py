@@ -3,10 +3,10 @@
 import structlog
 from sqlalchemy import ColumnElement, false, or_, select
 
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.interbank.bounds import UNTIL_MS_MAX
 from tallystick.services.iso.store.interbank_store import Key, State, decode_key
-from tallystick.services.iso.store.interbank_tables import PASSED
 
 log = structlog.get_logger("iso")
 

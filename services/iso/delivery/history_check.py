@@ -7,16 +7,16 @@ from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.books.compliance.cases.credit_legs import read_credit_legs
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import id_suffix
+from tallystick.services.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.interbank import PASSED
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment, Notice, RejectedMessage
 from tallystick.services.iso.interbank.message_validation import build_rejection
 from tallystick.services.iso.messages.message_ids import get_uetr
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side, State
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_index import find_payments_with_uetr
 from tallystick.services.personal_data.vault import Vault
 

@@ -33,15 +33,15 @@ from tallystick.network.iso20022.status_writer import build_forwarded_file
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     delete_requests,
 )
-from tallystick.services.books.compliance.screening.tables import REQUESTS
-from tallystick.services.books.database.cursor import LedgerPosition, decode_position
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.db.changes import Topic
+from tallystick.services.database.cursor import LedgerPosition, decode_position
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.interbank import PASSED
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.delivery.gap_messages import GapMessages
 from tallystick.services.iso.delivery.history_check import find_early_recalls
 from tallystick.services.iso.delivery.lost_messages import repeat_search
@@ -60,13 +60,13 @@ from tallystick.services.iso.screening.delivery_gate import (
 )
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import ROWS, Key, Row, State, decode_row
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.offer_state import (
     OfferOutcome,
 )
 from tallystick.services.iso.store.outbox_store import OutboxEntry, delete_entries
 from tallystick.services.iso.store.stored_messages import decrypt_intact
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic
 
 DELIVERY_BATCH_MAX: Final = 500
 """Maximum number of messages delivered in one pass."""

@@ -24,40 +24,40 @@ from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError, require_present
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.cases.credit_legs import (
+from tallystick.services.compliance.cases.credit_legs import (
     CreditLeg,
     build_credits,
     read_credit_legs,
     read_credit_page,
 )
-from tallystick.services.books.compliance.cases.unlisted_hits import (
+from tallystick.services.compliance.cases.unlisted_hits import (
     NO_MESSAGE,
     NO_MESSAGE_REASON,
     Credit,
     derive_hit_id,
     hold_credit,
 )
-from tallystick.services.books.compliance.screening.hits import clear_hit, load_hits
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
-from tallystick.services.books.database.cursor import (
+from tallystick.services.compliance.screening.hits import clear_hit, load_hits
+from tallystick.services.database.cursor import (
     first_block_position,
 )
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.access_log import lock_access_log_head
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.db.batches import batched
-from tallystick.services.db.changes import FALLBACK_S, Topic
-from tallystick.services.db.server_identity import read_server_identity
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.tables.gateway import GATEWAY
+from tallystick.services.database.tables.interbank import CHECKED_POSITION, HUB_CARDS
+from tallystick.services.database.tables.ledger import id_suffix
+from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.iso.delivery.sender import InterbankSender
 from tallystick.services.iso.screening.unapplied_credits import (
     derive_received_key,
     select_without_message,
 )
 from tallystick.services.iso.store.interbank_store import Key, existing_keys
-from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION, HUB_CARDS
 from tallystick.services.iso.store.offer_store import fetch_offers
-from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.changes import FALLBACK_S, Topic
+from tallystick.services.sql.server_identity import read_server_identity
 
 POLL_INTERVAL_S: Final = 2.0
 """Interval between two searches for payments without a message."""

@@ -8,11 +8,11 @@ from tallystick.network.iso20022.message_proof import MessageProof, build_messag
 from tallystick.network.proofs.receipts import Receipt, Status, strip_findings
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.screening.requests import list_gateway_accounts
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import id_suffixes
-from tallystick.services.books.index.block_store.receipts import build_receipt_at
+from tallystick.services.compliance.screening.requests import list_gateway_accounts
+from tallystick.services.database.blocks.receipts import build_receipt_at
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, Side

@@ -15,8 +15,6 @@ from msgspec import structs
 
 from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.clock import unix_ms
-from tallystick.services.books.app.retries import sleep_unless_stopped
-from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.local_identity import LocalGateway
 from tallystick.services.iso.delivery.sender import (
@@ -40,6 +38,8 @@ from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.messages.payment_status import BANK_UNREACHABLE, DUPLICATE_UETR
 from tallystick.services.iso.store.interbank_store import Row
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.runtime.retries import sleep_unless_stopped
+from tallystick.services.sql.connections import Database
 
 POLL_INTERVAL_S: Final = 0.1
 ROUND_S_MAX: Final = 7.0

@@ -20,11 +20,11 @@ from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.values import AskedPayment, CustomerTransfer, Original
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids, parse_uetr_id
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.cases.credit_legs import read_credit_legs
-from tallystick.services.books.database.cursor import first_block_position, last_block_position
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.tables import id_suffixes
-from tallystick.services.db.changes import Topic
+from tallystick.services.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.database.cursor import first_block_position, last_block_position
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.interbank import OFFERS, PASSED
+from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.iso.delivery.outbox import BATCH_MAX, Contents
 from tallystick.services.iso.delivery.received_offers import ReceivedOffers
 from tallystick.services.iso.interbank.app_header import header_from_wire
@@ -40,7 +40,6 @@ from tallystick.services.iso.screening.unapplied_credits import (
 )
 from tallystick.services.iso.store import interbank_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Side, State
-from tallystick.services.iso.store.interbank_tables import OFFERS, PASSED
 from tallystick.services.iso.store.offer_state import (
     WITHOUT_POSTING,
     Offer,
@@ -51,6 +50,7 @@ from tallystick.services.iso.store.offer_store import to_offer_entry
 from tallystick.services.iso.store.outbox_store import OutboxEntry
 from tallystick.services.iso.store.search_tokens import compute_text_tokens
 from tallystick.services.iso.store.stored_messages import decrypt_intact
+from tallystick.services.sql.changes import Topic
 
 INTERVAL_S_MIN: Final = 0.1
 """Shortest interval between two passes."""

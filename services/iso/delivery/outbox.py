@@ -22,12 +22,12 @@ from sqlalchemy import Connection
 from tallystick.common import tracing
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.store import payment_traces
-from tallystick.services.db.changes import Topic
-from tallystick.services.db.connections import Database
+from tallystick.services.database.store import payment_traces
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.store import outbox_store
 from tallystick.services.iso.store.outbox_store import KINDS, Kind, OutboxEntry
+from tallystick.services.sql.changes import Topic
+from tallystick.services.sql.connections import Database
 
 BATCH_MAX: Final = 500
 """Maximum number of entries that are loaded together."""

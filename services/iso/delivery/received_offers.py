@@ -20,16 +20,14 @@ from tallystick.network.iso20022.business_rules import NO_TRANSACTION_IDS
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import CustomerTransfer, PaymentIds, StatusReport
-from tallystick.services.books.compliance.cases.credit_legs import read_credit_legs
-from tallystick.services.books.compliance.restores.reopening import read_restored_ms
-from tallystick.services.books.compliance.screening.hits import holds_back_hits
-from tallystick.services.books.compliance.screening.lists import read_current_digest
-from tallystick.services.books.compliance.screening.requests import add_requests
-from tallystick.services.books.compliance.screening.tables import REQUESTS
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.db.batches import batched
-from tallystick.services.db.connections import Database
+from tallystick.services.compliance.cases.credit_legs import read_credit_legs
+from tallystick.services.compliance.restores.reopening import read_restored_ms
+from tallystick.services.compliance.screening.hits import holds_back_hits
+from tallystick.services.compliance.screening.lists import read_current_digest
+from tallystick.services.compliance.screening.requests import add_requests
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.ledger import id_suffix
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.delivery.local_identity import AcceptanceTimes
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.interbank import bounds
@@ -60,6 +58,8 @@ from tallystick.services.iso.store.offer_store import to_offer_entry
 from tallystick.services.iso.store.outbox_store import add_entries
 from tallystick.services.iso.store.search_tokens import compute_text_tokens
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.connections import Database
 
 ACCEPTING_STATUSES: Final = ("ACCP", "ACTC", "ACWP")
 _INVALID: Final = Verdict(REJECTED, "FF01", "The offer does not match its message.")

@@ -28,14 +28,13 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.error_responses import problem
-from tallystick.services.books.compliance.screening.requests import ScreeningRequest, add_requests
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store import payment_traces
-from tallystick.services.books.database.store.customer_payments import (
+from tallystick.services.compliance.screening.requests import ScreeningRequest, add_requests
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store import payment_traces
+from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
 )
-from tallystick.services.db.changes import Topic, announce
 from tallystick.services.iso.delivery.account_check import (
     Directory,
     find_account_mismatches,
@@ -87,6 +86,7 @@ from tallystick.services.iso.store.offer_state import (
 from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic, announce
 
 CONCURRENT_ENVELOPES_MAX: Final = 4
 """Maximum number of envelopes processed concurrently. Others wait."""

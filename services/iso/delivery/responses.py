@@ -17,7 +17,7 @@ from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.delivery.corruption_notice import build_corruption_notice
 from tallystick.services.iso.delivery.outbox import Contents, Outbox
 from tallystick.services.iso.messages.file_rejection import (
@@ -38,9 +38,9 @@ from tallystick.services.iso.store.stored_messages import (
     decrypt_intact,
     split_subject_ids,
 )
-from tallystick.services.iso.store.tables import State
 from tallystick.services.personal_data.identifiers import ANYBODY
 from tallystick.services.personal_data.vault import EncryptionInput, PersonId, SubjectErased, Vault
+from tallystick.services.sql.connections import Database
 
 StatusUpdate = tuple[message_store.MessageRow, Message, Verdict]
 StatusCheck = Callable[[Sequence[message_store.MessageRow]], Awaitable[Sequence[StatusUpdate]]]

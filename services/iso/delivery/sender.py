@@ -33,7 +33,6 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.first_copy import (
     extract_copy_fields,
@@ -69,6 +68,7 @@ from tallystick.services.iso.store.interbank_store import Key, NewMessage, Row, 
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.response_store import read_recall_responses
 from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.connections import Database
 
 BATCH_BYTES_MIN: Final = 32 * 1024
 """Size below which a batch that fails is not made smaller."""

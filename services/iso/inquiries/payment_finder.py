@@ -21,9 +21,9 @@ from tallystick.network.proofs.uetr_ids import (
     next_attempt_id,
     parse_uetr_id,
 )
-from tallystick.services.books.compliance.restores.reopening import read_restored_ms
-from tallystick.services.books.compliance.screening.hits import holds_back_hits
-from tallystick.services.db.connections import Database
+from tallystick.services.compliance.restores.reopening import read_restored_ms
+from tallystick.services.compliance.screening.hits import holds_back_hits
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.inquiries.stored_statuses import StoredStatuses
 from tallystick.services.iso.messages.message_ids import (
     PAYMENT_CONTENT_TYPES,
@@ -53,8 +53,8 @@ from tallystick.services.iso.payment.transaction_claims import (
 )
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.store_ownership import owner
-from tallystick.services.iso.store.tables import State
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 
 COVERED: Final = "AG03"
 """The reason for rejecting a pacs.008 that a pacs.009 with the same UETR settles."""

@@ -15,8 +15,7 @@ from tallystick.network.iso20022.values import (
     RecallResolution,
     ResolvedPayment,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.db.connections import Database
+from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.delivery.sender import OutboundNotice
 from tallystick.services.iso.messages.transaction_ids import list_uetrs
 from tallystick.services.iso.payment.payment_lookup import describe_gap, find_settled_by_uetr
@@ -25,6 +24,7 @@ from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.iso.store.response_store import derive_response_id, read_recall_responses
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 
 DECLINED: Final = "RJCR"
 

@@ -40,7 +40,6 @@ from tallystick.network.iso20022.values import (
 from tallystick.network.proofs.uetr_ids import derive_payment_id, next_attempt_id, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import format_amount
-from tallystick.services.db.session_monitor import is_earlier_release_connected
 from tallystick.services.iso.delivery.offer_statuses import OfferStatuses
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundNotice
@@ -78,6 +77,7 @@ from tallystick.services.iso.reports.report_requests import generate_requested_r
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Key, Side, existing_keys
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
 UNKNOWN_UETR_TEXT: Final = (
     "No payment with this id has been received. It is safe to resend it: it is paid at most once."

@@ -16,7 +16,7 @@ import structlog
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.message_ids import (
     deduplication_hash,
@@ -31,8 +31,8 @@ from tallystick.services.iso.store.order_files import (
     is_summary,
 )
 from tallystick.services.iso.store.stored_messages import NewMessage
-from tallystick.services.iso.store.tables import State
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 
 STALL_S: Final = 2.5
 """How long another instance's file may fail to grow before it is taken over."""

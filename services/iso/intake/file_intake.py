@@ -30,8 +30,8 @@ from tallystick.network.iso20022.messages import Message, iter_messages
 from tallystick.network.proofs.uetr_ids import ids_for_uetr, list_attempt_ids
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.store import payment_traces
-from tallystick.services.db.connections import Database
+from tallystick.services.database.store import payment_traces
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.intake.duplicates import (
     BadFile,
     DuplicateResolver,
@@ -52,8 +52,8 @@ from tallystick.services.iso.store.call_batcher import CallBatcher
 from tallystick.services.iso.store.order_files import add_file_summaries, is_summary
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.stored_messages import NewMessage, encrypt_messages
-from tallystick.services.iso.store.tables import State
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 
 MESSAGES_PER_TRANSACTION: Final = 500
 """Number of messages stored per database transaction."""

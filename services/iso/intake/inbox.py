@@ -30,7 +30,6 @@ import structlog
 from tallystick.common.atomic_files import sync_folder
 from tallystick.common.errors import OperationalError
 from tallystick.common.file_events import watch_path
-from tallystick.services.books.app.retries import sleep_unless_stopped
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.intake.file_intake import (
     SMALL_FILE_BYTES_MAX,
@@ -43,6 +42,7 @@ from tallystick.services.iso.intake.open_files import WriterState, detect_writer
 from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.instant_terms import URGENT_FILE_BYTES_MAX, is_time_critical
 from tallystick.services.iso.messages.payment_log import FILE_START_BYTES
+from tallystick.services.runtime.retries import sleep_unless_stopped
 
 SCAN_INTERVAL_S: Final = 0.02
 """Shortest pause between two scans of the folder."""

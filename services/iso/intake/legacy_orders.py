@@ -16,7 +16,7 @@ from sqlalchemy import Connection, bindparam, delete, func, select, update
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Initiation
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.gateway import LEGACY_ORDERS
 from tallystick.services.iso.messages.message_ids import (
     deduplication_hash,
     derive_file_key,
@@ -26,8 +26,8 @@ from tallystick.services.iso.messages.message_ids import (
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.order_files import MessagesByKey
 from tallystick.services.iso.store.stored_messages import NewMessage, decrypt_messages
-from tallystick.services.iso.store.tables import LEGACY_ORDERS
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 
 _Location = tuple[bytes, int]
 """An order's file key (`message_ids.derive_file_key`) and its position in the file."""

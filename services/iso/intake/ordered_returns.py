@@ -27,24 +27,23 @@ from tallystick.network.proofs.uetr_ids import UetrId, parse_uetr_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.money import asset_decimals, format_amount
 from tallystick.network.wire.transactions.queues import date_from_number
-from tallystick.services.books.compliance.screening.releases import (
+from tallystick.services.compliance.screening.releases import (
     build_payment_release,
     is_permitted,
 )
-from tallystick.services.books.compliance.screening.signed_log import read_policy
-from tallystick.services.books.compliance.screening.stopped_payments import (
+from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.compliance.screening.stopped_payments import (
     StoppedPayment,
     load_stopped_payments,
     update_payment,
 )
-from tallystick.services.books.compliance.screening.tables import STOPPED
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.business_dates import load_current_calendar
-from tallystick.services.books.queries.name_lookup import (
+from tallystick.services.database.queries.business_dates import load_current_calendar
+from tallystick.services.database.queries.name_lookup import (
     load_assets_by_code,
     load_parties_by_account,
 )
-from tallystick.services.db.changes import Topic
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.iso.intake.file_intake import Intake
 from tallystick.services.iso.messages.message_ids import response_message_id
 from tallystick.services.iso.payment.returns import NO_MESSAGE_ID
@@ -52,6 +51,7 @@ from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic
 
 MESSAGE_NAME: Final = "pacs.004.001.09"
 REASON: Final = "MS03"

@@ -23,13 +23,14 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.digest import Tag
 from tallystick.network.wire.transactions.codec import decode, encode
-from tallystick.services.books.database.store.access_log import lock_access_log_head
-from tallystick.services.books.database.store.approval_events import (
+from tallystick.services.database.queries.approvals import ApprovalState
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.store.approval_events import (
     EventType,
     NewEvent,
     append_events,
 )
-from tallystick.services.books.database.store.approvals import (
+from tallystick.services.database.store.approvals import (
     GATEWAY_AUTHOR,
     CommittedMessage,
     Step,
@@ -40,9 +41,7 @@ from tallystick.services.books.database.store.approvals import (
     record_last_steps,
     save_approvals,
 )
-from tallystick.services.books.database.store.tables import APPROVALS
-from tallystick.services.books.payments.approvals.queries import ApprovalState
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.messages.payment_status import (
     APPROVAL_DECLINED,
@@ -56,6 +55,7 @@ from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.approval_terms import BATCH_MAX, approval_validity_ms
 from tallystick.wallet.core.signed_transaction import Signed

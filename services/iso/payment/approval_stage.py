@@ -8,7 +8,7 @@ from tallystick.network.iso20022.canonical_form import content_hash
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.books.database.store.approvals import (
+from tallystick.services.database.store.approvals import (
     StoredApproval,
     build_signed_transaction,
 )

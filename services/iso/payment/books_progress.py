@@ -4,8 +4,8 @@ import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.db.changes import Topic
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.sql.changes import Topic
 from tallystick.wallet.client import Wallet
 
 WAIT_S: Final = 5.0

@@ -20,17 +20,17 @@ from tallystick.contracts.aml.measures.assessments import MONITORING, SCREENING
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.iso20022.xml_element import Amount
-from tallystick.services.books.compliance.restrictions import find_customer
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.customer_payments import (
+from tallystick.services.compliance.restrictions import find_customer
+from tallystick.services.database.queries.limit_rows import list_active_limit_sets
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
     load_customer_payments,
 )
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.limit_rows import list_active_limit_sets
-from tallystick.services.books.queries.versions import ControlQuery
-from tallystick.services.db.batches import batched
+from tallystick.services.database.tables.gateway import GATEWAY
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.iso.messages.customer_limits import Limit, LimitTable
 from tallystick.services.iso.messages.payment_status import (
     Verdict,
@@ -38,9 +38,9 @@ from tallystick.services.iso.messages.payment_status import (
 )
 from tallystick.services.iso.store.customers import add_other_spellings, identify_customers
 from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
-from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.services.personal_data.identifiers import NUMBER_MARK, ledger_account_identifier
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 
 OVER_LIMIT: Final = gateway_rejection_status(
     "AM14", "The payment exceeds a limit that the bank has set for the debtor."

@@ -11,13 +11,13 @@ from typing import Final
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
-from tallystick.services.books.compliance.restrictions import list_active_restrictions
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.customer_payments import CustomerPayment
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
+from tallystick.services.compliance.restrictions import list_active_restrictions
+from tallystick.services.database.queries.filters import LIMIT_MAX
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.customer_payments import CustomerPayment
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.iso.messages.message_ids import is_return_id
 from tallystick.services.iso.messages.payment_status import (
     PENDING,

@@ -25,8 +25,8 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import BY_NUMBER, RejectReason
 from tallystick.network.wire.transactions import Instruction, Seize
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.database.cursor import LedgerPosition, decode_position
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.cursor import LedgerPosition, decode_position
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.messages.message_ids import is_return_id
 from tallystick.services.iso.messages.payment_status import (
     DATE_WITHDRAWN,

@@ -6,7 +6,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.postal_addresses import find_address_fault
 from tallystick.network.proofs.uetr_ids import list_attempt_ids
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.message_ids import (
@@ -20,7 +20,7 @@ from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.network_rules import QUEUES_LEVEL
 from tallystick.services.iso.payment.payment_signer import PaymentSigner
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import State
+from tallystick.services.sql.connections import Database
 
 
 async def should_accept_early(

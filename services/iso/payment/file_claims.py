@@ -13,7 +13,6 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.message_ids import derive_file_key
 from tallystick.services.iso.messages.payment_status import (
     DUPLICATE_UETR,
@@ -30,6 +29,7 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.order_files import payments_hash
 from tallystick.services.iso.store.stored_messages import decrypt_messages
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 
 _CLAIM: Final = b"pain.001".ljust(16, b"\0")
 """The first half of a claim's note. The second half is `payments_hash`."""

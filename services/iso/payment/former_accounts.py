@@ -12,11 +12,11 @@ from itertools import count
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.db.connections import Database
 from tallystick.services.iso.payment.duplicate_check import DuplicateCheck
 from tallystick.services.iso.payment.network_rules import NetworkRules
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.store import store_ownership
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.core.marker_transactions import (
     FORMER_ACCOUNT_PREFIX,
     derive_former_account_id,

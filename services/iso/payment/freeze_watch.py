@@ -10,17 +10,17 @@ import structlog
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.cases import customer_freezes
-from tallystick.services.books.compliance.cases.freezes import read_credit_freezes
-from tallystick.services.books.compliance.screening.hits import RESCREEN_MESSAGES
-from tallystick.services.db.changes import Topic, change_rows
+from tallystick.services.compliance.cases import customer_freezes
+from tallystick.services.compliance.cases.freezes import read_credit_freezes
+from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import is_return_id
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.duplicate_check import CONCURRENT_LOOKUPS_MAX
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import State
+from tallystick.services.sql.changes import Topic, change_rows
 from tallystick.wallet.errors import WalletError
 
 INTERVAL_S: Final = 0.25

@@ -14,7 +14,6 @@ from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.db.connections import Database
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.messages.message_ids import get_uetr, list_message_keys
 from tallystick.services.iso.messages.payment_status import (
@@ -41,6 +40,7 @@ from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, Side
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.marker_transactions import REJECTION_PREFIX
 from tallystick.wallet.errors import WalletError

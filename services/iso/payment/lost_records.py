@@ -14,7 +14,7 @@ from tallystick.network.proofs.payment_events import own_legs
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Instruction, Leg, Payment
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.database.store import customer_payments
+from tallystick.services.database.store import customer_payments
 from tallystick.services.iso.payment.customer_check import CustomerCheck, OutgoingPayment
 from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
 from tallystick.services.iso.payment.ledger_status import LedgerStatus

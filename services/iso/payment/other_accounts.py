@@ -14,12 +14,12 @@ from sqlalchemy import or_, select
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.database.gap_tables import GAP_IDS, Gap
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.db.batches import batched
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.gaps import GAP_IDS, Gap
+from tallystick.services.database.tables.ledger import id_suffix
 from tallystick.services.iso.identity import LOOKUP_S, is_invalid_token
 from tallystick.services.iso.payment.payment_lookup import describe_gap
+from tallystick.services.sql.batches import batched
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import Denied, WalletError
 from tallystick.wallet.reads.bank_accounts import fetch_funded_accounts

@@ -20,8 +20,8 @@ from sqlalchemy import Connection
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.proofs.uetr_ids import ATTEMPTS_MAX, next_attempt_id
-from tallystick.services.books.database.store.payment_traces import copy_trace
-from tallystick.services.db.connections import Database
+from tallystick.services.database.store.payment_traces import copy_trace
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.messages.execution_dates import value_date
 from tallystick.services.iso.messages.message_ids import (
     deduplication_hash,
@@ -42,8 +42,8 @@ from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Statu
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.stored_messages import decrypt_messages
-from tallystick.services.iso.store.tables import State
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 
 REUSED_UETR: Final = gateway_rejection_status(
     DUPLICATE_UETR,

@@ -11,16 +11,16 @@ from sqlalchemy import or_, select, true
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id, list_attempt_ids
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import (
+from tallystick.services.database.blocks.decoded_transactions import SEIZE
+from tallystick.services.database.cursor import (
     LedgerPosition,
     decode_position,
     first_block_position,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import id_suffix
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.projection.decoded_transactions import SEIZE
-from tallystick.services.books.queries.gaps import list_blocking_gaps, require_unused_id
+from tallystick.services.database.queries.gaps import list_blocking_gaps, require_unused_id
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.ledger import id_suffix
+from tallystick.services.database.visibility import Viewer
 
 SAME_ID_MAX = 100
 """Maximum number of payments read for one id. Different accounts may use the same id."""

@@ -25,9 +25,8 @@ from tallystick.network.iso20022.values import BankTransfer, CustomerTransfer, R
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.database.store.approvals import StoredApproval
-from tallystick.services.books.database.store.customer_payments import add_customer_payments
-from tallystick.services.db.connections import Database
+from tallystick.services.database.store.approvals import StoredApproval
+from tallystick.services.database.store.customer_payments import add_customer_payments
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment, SendResults
 from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.payment_status import (
@@ -69,6 +68,7 @@ from tallystick.services.iso.payment.value_dates import ValueDates
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import Row
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.keys.external import run_batch_signing
 

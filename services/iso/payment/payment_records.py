@@ -4,9 +4,9 @@ from collections.abc import Collection, Mapping, Sequence
 
 from sqlalchemy import Connection, select
 
-from tallystick.services.books.compliance.screening.requests import outgoing_request_key
-from tallystick.services.books.compliance.screening.tables import REQUESTS
-from tallystick.services.books.database.store.customer_payments import add_customer_payments
+from tallystick.services.compliance.screening.requests import outgoing_request_key
+from tallystick.services.database.store.customer_payments import add_customer_payments
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.payment.routed_payment import RoutedPayment
 from tallystick.services.iso.screening.screener import MessageScreening
 from tallystick.services.iso.store import interbank_store, message_store

@@ -7,7 +7,7 @@ from typing import Protocol
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Agent
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.iso.messages.payment_status import (
     Verdict,
 )

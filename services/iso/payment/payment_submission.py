@@ -10,7 +10,6 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.db.connections import Database
 from tallystick.services.iso.messages.payment_status import (
     NEEDS_SECOND_SIGNATURE,
     PENDING,
@@ -28,6 +27,7 @@ from tallystick.services.iso.payment.ledger_status import LedgerStatus
 from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Report, StatusesByMessage
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.store import message_store
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.held_error import Held
 from tallystick.wallet.core.outcomes import Expired, ReceiptOutcome, Rejected

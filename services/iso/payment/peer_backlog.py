@@ -12,7 +12,7 @@ from typing import Final
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.database.read_snapshot import Books
 from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.payment.payment_routes import Route, Routing

@@ -17,10 +17,10 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Decide, Instruction, Payment, Resolve, Ruling
 from tallystick.network.wire.transactions.codec import decode
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
-from tallystick.services.books.database.store.approvals import StepAction
-from tallystick.services.db.connections import Database
+from tallystick.services.database.store.approvals import StepAction
+from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.iso.payment.approval_requests import PaymentApprovals
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.hold_builder import build_hold_decision
 from tallystick.wallet.core.instruction_builder import build_resolve_transaction, derive_pending_key

@@ -14,11 +14,11 @@ from sqlalchemy import Executable, Table, bindparam, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.cursor import last_block_position
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.db.changes import Topic
+from tallystick.services.database.cursor import last_block_position
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.gateway import State
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import State
+from tallystick.services.sql.changes import Topic
 
 INTERVAL_S: Final = 0.5
 """Shortest interval between two queries."""

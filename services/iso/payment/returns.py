@@ -22,8 +22,8 @@ from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import derive_claim_id
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.queries.gaps import list_blocking_gaps
+from tallystick.services.database.queries.gaps import list_blocking_gaps
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.messages.payment_status import (
     PENDING,
     REJECTED,

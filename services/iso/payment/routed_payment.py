@@ -8,8 +8,8 @@ from tallystick.network.iso20022.postal_addresses import drop_unstructured_addre
 from tallystick.network.iso20022.versions import PAIN_001_2009
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.books.database.store.approvals import StoredApproval
-from tallystick.services.books.database.store.customer_payments import CustomerPayment
+from tallystick.services.database.store.approvals import StoredApproval
+from tallystick.services.database.store.customer_payments import CustomerPayment
 from tallystick.services.iso.delivery.first_copy import extract_copy_fields
 from tallystick.services.iso.delivery.sender import DeliveryFailure, OutboundPayment
 from tallystick.services.iso.payment.customer_check import OutgoingPayment

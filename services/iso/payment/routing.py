@@ -21,12 +21,12 @@ from tallystick.network.iso20022.values import (
     Underlying,
 )
 from tallystick.network.wire.ids import AccountId
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.requests import LOST_NAMES
-from tallystick.services.books.compliance.screening.stopped_payments import find_ordered_returns
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
-from tallystick.services.books.queries.name_lookup import bank_name, load_parties_by_account
+from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.requests import LOST_NAMES
+from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
+from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.name_lookup import bank_name, load_parties_by_account
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.messages.bank_codes import BankCodes, is_same_bank
 from tallystick.services.iso.messages.data_subjects import bank_identifier, normalize_account
 from tallystick.services.iso.messages.payment_status import (

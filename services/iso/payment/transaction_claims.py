@@ -24,7 +24,7 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.xml_element import Amount
 from tallystick.network.proofs.uetr_ids import derive_payment_id, parse_uetr_id
 from tallystick.network.wire.digest import Tag
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.iso.messages.file_rejection import FileRejection
 from tallystick.services.iso.messages.message_ids import (
     deduplication_hash,
@@ -46,8 +46,8 @@ from tallystick.services.iso.payment.payment_routes import PaymentWithRow, Statu
 from tallystick.services.iso.payment.refusal_markers import RefusalRecorder
 from tallystick.services.iso.store.message_index import find_payments_with_uetr
 from tallystick.services.iso.store.message_store import decrypt_intact_rows, find_messages
-from tallystick.services.iso.store.tables import MESSAGES, State
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.client import Wallet
 
 CACHED_CLAIMS_MAX: Final = 4_000

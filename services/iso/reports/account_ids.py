@@ -10,7 +10,7 @@ from typing import Final
 
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.read_snapshot import ReadSnapshot
 
 _NUMBER: Final = re.compile(r"([0-9]{1,10})-([0-9]{1,18})")
 _PARTICIPANT_MAX: Final = 2**32 - 1

@@ -37,24 +37,24 @@ from tallystick.network.iso20022.values import Account, Header
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.view_models import Asset
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_history import history
-from tallystick.services.books.queries.business_dates import (
+from tallystick.services.database.cursor import INDEX_MAX, LedgerPosition
+from tallystick.services.database.queries.account_history import history
+from tallystick.services.database.queries.business_dates import (
     get_business_period,
     get_current_business_date,
 )
-from tallystick.services.books.queries.filters import LIMIT_MAX, PaymentQuery
-from tallystick.services.books.queries.gaps import require_complete_entries
-from tallystick.services.books.queries.index_ranges import list_assets_with_entries
-from tallystick.services.books.queries.name_lookup import (
+from tallystick.services.database.queries.filters import LIMIT_MAX, PaymentQuery
+from tallystick.services.database.queries.gaps import require_complete_entries
+from tallystick.services.database.queries.index_ranges import list_assets_with_entries
+from tallystick.services.database.queries.name_lookup import (
     assets_by_number,
     lookup_asset_number,
     require_readable_account,
 )
-from tallystick.services.books.queries.periods import get_block_time_ms
+from tallystick.services.database.queries.periods import get_block_time_ms
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.view_models import Asset
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.iso.reports.blocked_funds import read_blocked_minor
 from tallystick.services.iso.reports.booked_balances import count_unknown_entries, fetch_balances
 from tallystick.services.iso.reports.pending_entries import (

@@ -9,14 +9,14 @@ from tallystick.contracts.aml.restriction_changes import OVERFLOW_REFERENCE
 from tallystick.network.proofs.governance_records import ATTESTER
 from tallystick.network.wire.transactions import Restrict
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.compliance.screening.stopped_payments import (
+from tallystick.services.compliance.screening.stopped_payments import (
     StoppedPayment,
     load_stopped_payments,
 )
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
-from tallystick.services.books.database.cursor import last_block_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.index.projection.decoded_transactions import SEIZE
+from tallystick.services.database.blocks.decoded_transactions import SEIZE
+from tallystick.services.database.cursor import last_block_position
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 
 
 def read_blocked_minor(

@@ -7,13 +7,13 @@ balance. A statement shows both balances.
 
 from sqlalchemy import func, not_, select
 
-from tallystick.services.books.database.cursor import first_block_position, last_block_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.unknown_entries import known_row_condition
-from tallystick.services.books.database.view_models import Line
-from tallystick.services.books.queries.index_ranges import entry_join_condition
-from tallystick.services.books.queries.reserved_funds import load_reserved_funds
-from tallystick.services.books.queries.running_totals import fetch_running_totals
+from tallystick.services.database.cursor import first_block_position, last_block_position
+from tallystick.services.database.queries.index_ranges import entry_join_condition
+from tallystick.services.database.queries.reserved_funds import load_reserved_funds
+from tallystick.services.database.queries.running_totals import fetch_running_totals
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.unknown_entries import known_row_condition
+from tallystick.services.database.view_models import Line
 
 
 def booked_balance_change_minor(line: Line) -> int:

@@ -10,16 +10,16 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.db.connections import Database
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.tables.gateway import ANSWERS
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.delivery.atomic_folder import ID_FILE, STAGING_DIR, AtomicFolder
 from tallystick.services.iso.delivery.inbound_delivery import to_outbox_entry
 from tallystick.services.iso.reports.outbox import parse_place, start_position
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_store import INTERIM_STATUSES
 from tallystick.services.iso.store.outbox_store import KINDS, Kind, OutboxEntry, add_entries
-from tallystick.services.iso.store.tables import ANSWERS
+from tallystick.services.sql.connections import Database
 
 STAGED_POSITION_FILE: Final = "booked/.notifications"
 PUBLISHED_POSITION_FILE: Final = ".booked-position"

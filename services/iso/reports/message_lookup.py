@@ -14,7 +14,7 @@ from tallystick.network.iso20022.values import (
     Return,
 )
 from tallystick.network.iso20022.xml_element import Amount
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.reports.report_entries import ReportedPayment

@@ -5,15 +5,15 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, Row, select
 
-from tallystick.services.books.database.payment_messages import (
+from tallystick.services.database.payment_messages import (
     Delivery,
     MessageKey,
     MessageProgress,
 )
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.store.interbank_store import Key, Side, State, decode_row
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_store import INTERIM_STATUSES
-from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
 
 _DELIVERIES: Final = {
     State.PENDING: Delivery.DUE,

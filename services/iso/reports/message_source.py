@@ -11,7 +11,7 @@ from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.status_writer import Status, parse_status
 from tallystick.network.iso20022.values import Account, Agent, Party
-from tallystick.services.books.database.payment_messages import (
+from tallystick.services.database.payment_messages import (
     LimitUse,
     MessageEvent,
     MessageKey,
@@ -21,8 +21,10 @@ from tallystick.services.books.database.payment_messages import (
     PaymentKey,
     PaymentMessage,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.customer_payments import CUSTOMER_LIMITS
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.customer_payments import CUSTOMER_LIMITS
+from tallystick.services.database.tables.gateway import MESSAGES, SearchTokens
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.messages.data_subjects import bank_identifier
 from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.iso.reports.message_lookup import StoredMessages, instructed_amount
@@ -32,7 +34,6 @@ from tallystick.services.iso.reports.recall_history import read_recalls
 from tallystick.services.iso.reports.report_entries import ReportedPayment
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.interbank_store import decode_key
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.limit_usage import sum_hub_payments, sum_ledger_payments
 from tallystick.services.iso.store.search_tokens import (
     compute_text_tokens,
@@ -41,7 +42,6 @@ from tallystick.services.iso.store.search_tokens import (
 )
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.iso.store.stored_messages import ANSWER_PURPOSE, decrypt_messages
-from tallystick.services.iso.store.tables import MESSAGES, SearchTokens
 from tallystick.services.personal_data.vault import Vault
 
 MATCHES_MAX: Final = 200

@@ -16,12 +16,10 @@ import structlog
 
 from tallystick.network.iso20022.camt_writer import NOTIFICATION, Money, Report, build_report_file
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.books.app.retries import retry_until_success, sleep_unless_stopped
-from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition, decode_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Line
-from tallystick.services.books.queries.gaps import stop_before_gap
-from tallystick.services.db.changes import FALLBACK_S, Topic
+from tallystick.services.database.cursor import INDEX_MAX, LedgerPosition, decode_position
+from tallystick.services.database.queries.gaps import stop_before_gap
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Line
 from tallystick.services.iso.delivery.outbox import Contents
 from tallystick.services.iso.reports.account_reports import (
     Reporter,
@@ -31,6 +29,8 @@ from tallystick.services.iso.reports.account_reports import (
 from tallystick.services.iso.reports.report_entries import BookedEntry, build_booked_entries
 from tallystick.services.iso.reports.settled_lines import SettledLines
 from tallystick.services.iso.store.outbox_store import OutboxEntry
+from tallystick.services.runtime.retries import retry_until_success, sleep_unless_stopped
+from tallystick.services.sql.changes import FALLBACK_S, Topic
 
 POLL_INTERVAL_S: Final = 0.2
 """Shortest interval between two batches, and that of the polls while a credit awaits details."""

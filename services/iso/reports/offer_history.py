@@ -11,11 +11,11 @@ from sqlalchemy import Connection, select
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.database.payment_messages import MessageEvent, MessageKey
+from tallystick.services.database.payment_messages import MessageEvent, MessageKey
+from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.iso.messages import instant_terms
 from tallystick.services.iso.store import interbank_store, message_store, offer_store
 from tallystick.services.iso.store.interbank_store import Key, Side
-from tallystick.services.iso.store.interbank_tables import HUB_CARDS
 from tallystick.services.iso.store.offer_state import (
     OfferState,
 )

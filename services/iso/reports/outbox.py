@@ -12,12 +12,12 @@ from typing import Final
 from sqlalchemy import Connection, insert, select, update
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.cursor import LedgerPosition, decode_position
-from tallystick.services.db.connections import Database
+from tallystick.services.database.cursor import LedgerPosition, decode_position
+from tallystick.services.database.tables.gateway import NOTIFIED
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.reports.account_reports import ReportFile
 from tallystick.services.iso.store.outbox_store import OutboxEntry, has_more_entries_than
-from tallystick.services.iso.store.tables import NOTIFIED
+from tallystick.services.sql.connections import Database
 
 UNACKNOWLEDGED_MAX: Final = 10_000
 """Number of notifications in the outbox above which later ones wait in the ledger."""

@@ -11,11 +11,10 @@ from sqlalchemy import select
 from tallystick.network.proofs.payment_details import parse_id
 from tallystick.network.proofs.uetr_ids import derive_return_ids, ids_for_uetr, parse_uetr_id
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import id_suffixes
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.history import timeline as timelines
-from tallystick.services.books.history.timeline import Step, StepRole, Timeline
+from tallystick.services import payment_timeline as timelines
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.ledger import id_suffixes
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.iso.delivery.message_proofs import find_stored_messages
 from tallystick.services.iso.reports import offer_history
 from tallystick.services.iso.reports.message_source import GatewayMessages, read_rejections
@@ -26,6 +25,7 @@ from tallystick.services.iso.store.offer_state import (
 )
 from tallystick.services.iso.store.offer_store import fetch_offers
 from tallystick.services.iso.store.store_ownership import owner
+from tallystick.services.payment_timeline import Step, StepRole, Timeline
 from tallystick.services.personal_data.vault import Vault
 
 

@@ -13,16 +13,16 @@ from sqlalchemy import and_, literal, or_, select, tuple_
 from tallystick.network.iso20022.camt_writer import Entry
 from tallystick.network.proofs.pending_records import PendingState
 from tallystick.network.proofs.receipts import Cause, Status
-from tallystick.services.books.database.cursor import decode_position, last_block_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset, LegDetail, Line
-from tallystick.services.books.index.projection.decoded_transactions import INSTRUCTION
-from tallystick.services.books.queries.name_lookup import (
+from tallystick.services.database.blocks.decoded_transactions import INSTRUCTION
+from tallystick.services.database.cursor import decode_position, last_block_position
+from tallystick.services.database.queries.name_lookup import (
     lookup_account_number,
     lookup_asset_number,
     parties_by_number,
 )
-from tallystick.services.books.queries.periods import height_expression
+from tallystick.services.database.queries.periods import height_expression
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Asset, LegDetail, Line
 from tallystick.services.iso.reports.report_entries import ReportDataSource, build_entries
 
 _NOTES: Final[dict[int, str]] = {

@@ -18,14 +18,14 @@ from tallystick.network.iso20022.values import (
     ResolvedPayment,
 )
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.books.database.payment_messages import MessageEvent, MessageKey
+from tallystick.services.database.payment_messages import MessageEvent, MessageKey
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES, State
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.messages.message_ids import response_message_id
 from tallystick.services.iso.messages.transaction_ids import list_uetrs
 from tallystick.services.iso.store import interbank_store, message_store
 from tallystick.services.iso.store.interbank_store import Key, Side
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.stored_messages import decrypt_messages, split_subject_ids
-from tallystick.services.iso.store.tables import ANSWERS, MESSAGES, State
 from tallystick.services.personal_data.tables import LINKS
 from tallystick.services.personal_data.vault import Vault
 

@@ -19,22 +19,22 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Account, Agent, PaymentIds, Remittance
 from tallystick.network.proofs.receipts import Cause
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Line
-from tallystick.services.books.index.projection.decoded_transactions import (
+from tallystick.services.database.blocks.decoded_transactions import (
     INSTRUCTION,
     REDEEM,
     SEIZE,
 )
-from tallystick.services.books.queries.business_dates import (
+from tallystick.services.database.queries.business_dates import (
     find_assets_with_calendar,
     get_business_date,
 )
-from tallystick.services.books.queries.name_lookup import bank_name, lookup_account_bank
-from tallystick.services.db.statements import read_rows
+from tallystick.services.database.queries.name_lookup import bank_name, lookup_account_bank
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Line
 from tallystick.services.iso.reports.account_ids import short_account_number
 from tallystick.services.iso.reports.blocked_funds import find_seized_payment
 from tallystick.services.iso.reports.booked_balances import booked_balance_change_minor
+from tallystick.services.sql.statements import read_rows
 
 _NOTES: Final[dict[int | None, str]] = {SEIZE: "Seizure", REDEEM: "Redemption"}
 _SIDE_FIELDS: Final = "debtor_account", "debtor_agent", "creditor_account", "creditor_agent"

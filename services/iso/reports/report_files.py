@@ -11,11 +11,9 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id, chain_of, genesis_hash
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.app.reader import open_books_reader
-from tallystick.services.books.config import load_config
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.time_zones import load_time_zone
-from tallystick.services.books.queries.name_lookup import lookup_account_bank
+from tallystick.services.database.queries.name_lookup import lookup_account_bank
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.time_zones import load_time_zone
 from tallystick.services.iso.reports.account_ids import parse_short_account_number
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.message_lookup import StoredMessages
@@ -23,6 +21,8 @@ from tallystick.services.iso.reports.report_entries import NoReportData
 from tallystick.services.iso.reports.report_requests import KINDS
 from tallystick.services.iso.store.store_ownership import owner
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import load_config
+from tallystick.services.runtime.books_database import open_books_reader
 
 
 async def write_reports(

@@ -22,12 +22,12 @@ from tallystick.network.iso20022.status_writer import build_rejection_file
 from tallystick.network.iso20022.values import Account, AskedReport, ReportRequest
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.bank_accounts import (
+from tallystick.services.database.queries.bank_accounts import (
     derive_root_account,
     get_settlement_accounts,
 )
-from tallystick.services.books.queries.name_lookup import require_readable_account
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.iso.reports.account_ids import parse_short_account_number
 from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
 

@@ -7,18 +7,18 @@ from typing import Final
 
 from sqlalchemy import Executable, Table, bindparam, select, union_all
 
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.shard_access import require_viewer_on_shard
-from tallystick.services.books.database.view_models import Line
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.index_ranges import (
+from tallystick.services.database.queries.index_ranges import (
     PAYEE,
     PAYER,
     bank_condition,
     payment_side_index_range,
     settled_condition,
 )
-from tallystick.services.books.queries.row_mapping import build_history_lines
+from tallystick.services.database.queries.row_mapping import build_history_lines
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.shard_access import require_viewer_on_shard
+from tallystick.services.database.view_models import Line
+from tallystick.services.database.visibility import Viewer
 
 PAGE_ROWS: Final = 1_000
 """Number of the ledger's rows, of any bank and kind, after which a page ends."""

@@ -13,15 +13,15 @@ from sqlalchemy import ColumnElement, Connection, Select, bindparam, exists, sel
 
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.cases.payment_enforcement import (
+from tallystick.services.compliance.cases.payment_enforcement import (
     read_enforcement,
     was_released_manually,
 )
-from tallystick.services.books.compliance.cases.unlisted_hits import Credit, hold_credit
-from tallystick.services.books.compliance.restores.witness import RestoreWitness
-from tallystick.services.books.compliance.screening.hits import holds_back_hits
-from tallystick.services.books.compliance.screening.lists import list_versions, read_current_digest
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.cases.unlisted_hits import Credit, hold_credit
+from tallystick.services.compliance.restores.witness import RestoreWitness
+from tallystick.services.compliance.screening.hits import holds_back_hits
+from tallystick.services.compliance.screening.lists import list_versions, read_current_digest
+from tallystick.services.compliance.screening.requests import (
     FOREVER_MS,
     ScreeningRequest,
     add_requests,
@@ -29,16 +29,15 @@ from tallystick.services.books.compliance.screening.requests import (
     inbound_message_key,
     incoming_request_key,
 )
-from tallystick.services.books.compliance.screening.stopped_payments import (
+from tallystick.services.compliance.screening.stopped_payments import (
     StoppedPayment,
     find_stopped_payments,
 )
-from tallystick.services.books.compliance.screening.tables import REQUESTS
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.gaps import list_blocking_gaps
-from tallystick.services.db.batches import batched
-from tallystick.services.db.changes import Topic, change_rows
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.queries.gaps import list_blocking_gaps
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.interbank import OFFERS, PASSED
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.screening.returned_parties import Originals, read_originals
@@ -48,9 +47,10 @@ from tallystick.services.iso.screening.unapplied_credits import (
 )
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Key, Row, State
-from tallystick.services.iso.store.interbank_tables import OFFERS, PASSED
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.changes import Topic, change_rows
 
 T = TypeVar("T")
 

@@ -10,12 +10,12 @@ from typing import Final
 from sqlalchemy import Connection, select
 
 from tallystick.network.iso20022.messages import Message
-from tallystick.services.books.compliance.screening.hits import ScreenedParty, load_hits
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
+from tallystick.services.compliance.screening.hits import ScreenedParty, load_hits
+from tallystick.services.database.tables.gateway import MESSAGES, State
+from tallystick.services.database.tables.screening import BLOCKED, HITS
 from tallystick.services.iso.messages.instant_terms import is_instant
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import MESSAGES, State
 from tallystick.services.personal_data.vault import Vault
 
 _HITS: Final = (

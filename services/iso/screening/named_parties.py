@@ -18,8 +18,8 @@ from xml.etree.ElementTree import Element, fromstring
 from msgspec.structs import replace
 
 from tallystick.network.country_names import find_country_code
-from tallystick.services.books.compliance.screening.hits import REMITTANCE_TEXT, ScreenedParty
-from tallystick.services.books.compliance.screening.requests import DOCUMENT_PREFIX, OTHER_FIELDS
+from tallystick.services.compliance.screening.hits import REMITTANCE_TEXT, ScreenedParty
+from tallystick.services.compliance.screening.requests import DOCUMENT_PREFIX, OTHER_FIELDS
 from tallystick.services.iso.messages.data_subjects import parse_iban
 from tallystick.services.iso.screening.screened_fields import (
     ACCOUNTS,

@@ -6,10 +6,10 @@ from sqlalchemy import select
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids, ids_for_uetr, parse_uetr_id
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.requests import LOST_NAMES
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.tables import id_suffixes
+from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.requests import LOST_NAMES
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.iso.interbank.envelope import AnnouncedPayment
 from tallystick.services.iso.screening.named_parties import extract_parties, names_both_customers
 from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_messages, fetch_rows

@@ -14,14 +14,14 @@ from sqlalchemy import Connection
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.iso20022.messages import Message, salvage_messages
-from tallystick.services.books.compliance.screening import hits
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.lists import (
+from tallystick.services.compliance.screening import hits
+from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.lists import (
     SILENT_MS,
     list_versions,
     load_progress,
 )
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.requests import (
     LOST_NAMES,
     ScreeningRequest,
     add_requests,
@@ -31,10 +31,8 @@ from tallystick.services.books.compliance.screening.requests import (
     outgoing_request_key,
     split_request_key,
 )
-from tallystick.services.books.compliance.screening.signed_log import read_policy
-from tallystick.services.books.compliance.screening.stopped_payments import find_undecided_ids
-from tallystick.services.db.changes import Topic
-from tallystick.services.db.connections import Database
+from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.compliance.screening.stopped_payments import find_undecided_ids
 from tallystick.services.iso.messages.message_ids import derive_conflict_key, is_payment_message
 from tallystick.services.iso.messages.payment_status import HELD, REJECTED, Verdict
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
@@ -43,6 +41,8 @@ from tallystick.services.iso.screening.named_parties import extract_parties, nam
 from tallystick.services.iso.store.message_store import MessageRow
 from tallystick.services.iso.store.stored_messages import encrypt_messages, split_subject_ids
 from tallystick.services.personal_data.vault import SubjectErased, Vault
+from tallystick.services.sql.changes import Topic
+from tallystick.services.sql.connections import Database
 
 INTERVAL_S: Final = 0.1
 UNWAITED_MAX: Final = 100

@@ -9,21 +9,21 @@ from functools import lru_cache
 
 from sqlalchemy import ColumnElement, Table, exists, or_, select
 
-from tallystick.services.books.compliance.alerts.store import AlertSource
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.compliance.cases.credit_legs import (
+from tallystick.services.compliance.alerts import AlertSource
+from tallystick.services.compliance.cases.credit_legs import (
     CreditLeg,
     build_credits,
     match_messages,
     read_credit_legs,
 )
-from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, Credit
-from tallystick.services.books.compliance.screening.tables import STOPPED
-from tallystick.services.books.database.cursor import first_block_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, Credit
+from tallystick.services.database.cursor import first_block_position
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.interbank import CHECKED_POSITION
+from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.iso.messages.instant_terms import is_instant_document
 from tallystick.services.iso.store.interbank_store import Key, Side
-from tallystick.services.iso.store.interbank_tables import CHECKED_POSITION
 from tallystick.services.iso.store.offer_store import fetch_offers, find_breaches
 from tallystick.services.personal_data.vault import Vault
 

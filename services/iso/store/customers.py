@@ -17,14 +17,14 @@ from tallystick.network.iso20022.values import (
     Return,
     Underlying,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.customer_payments import (
+from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.name_lookup import load_parties_by_account
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.customer_payments import (
     CustomerName,
     CustomerPayment,
     encrypt_customer_names,
 )
-from tallystick.services.books.queries.bank_accounts import list_pooled_accounts
-from tallystick.services.books.queries.name_lookup import load_parties_by_account
 from tallystick.services.iso.messages.bank_codes import is_same_bank
 from tallystick.services.iso.messages.data_subjects import bank_identifier, normalize_account
 from tallystick.services.personal_data.identifiers import (

@@ -7,10 +7,10 @@ from typing import Final
 
 from sqlalchemy import Connection, update
 
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.interbank.envelope import Notice
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import KIND, PURPOSE, Side
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.subject_reassignment import find_new_subjects
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,

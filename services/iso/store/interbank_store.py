@@ -16,7 +16,9 @@ from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Content
 from tallystick.network.wire.codec import Codec
 from tallystick.network.wire.digest import ZERO
-from tallystick.services.books.database.store.customer_payments import delete_incoming_payments
+from tallystick.services.database.store.customer_payments import delete_incoming_payments
+from tallystick.services.database.tables.gateway import OUTBOX, SearchTokens
+from tallystick.services.database.tables.interbank import IS_OPEN_OFFER, OFFERS, PASSED
 from tallystick.services.iso.interbank import bounds
 from tallystick.services.iso.interbank.envelope import (
     AnnouncedPayment,
@@ -24,10 +26,8 @@ from tallystick.services.iso.interbank.envelope import (
     Notice,
 )
 from tallystick.services.iso.messages.data_subjects import SubjectsByUetr, resolve_data_subjects
-from tallystick.services.iso.store.interbank_tables import IS_OPEN_OFFER, OFFERS, PASSED
 from tallystick.services.iso.store.search_tokens import NO_TOKENS, compute_search_tokens
 from tallystick.services.iso.store.stored_messages import decode_content, split_subject_ids
-from tallystick.services.iso.store.tables import OUTBOX, SearchTokens
 from tallystick.services.personal_data.person_keys import KEY_LIST
 from tallystick.services.personal_data.tables import link_records, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault

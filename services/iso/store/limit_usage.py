@@ -6,24 +6,24 @@ from typing import Final
 from sqlalchemy import ColumnElement, Connection, delete, func, insert, or_, select, update
 
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.database.cursor import first_block_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.customer_payments import (
-    CUSTOMER_LIMITS,
-    CUSTOMER_PAYMENTS,
-)
-from tallystick.services.books.queries.index_ranges import (
+from tallystick.services.database.cursor import first_block_position
+from tallystick.services.database.queries.index_ranges import (
     entry_join_condition,
     payer_entry_condition,
 )
-from tallystick.services.books.queries.periods import find_height_at
-from tallystick.services.db.batches import batched
+from tallystick.services.database.queries.periods import find_height_at
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.customer_payments import (
+    CUSTOMER_LIMITS,
+    CUSTOMER_PAYMENTS,
+)
+from tallystick.services.database.tables.gateway import ANSWERS, GATEWAY, MESSAGES
 from tallystick.services.iso.messages.customer_limits import LimitTable
 from tallystick.services.iso.messages.payment_status import (
     REJECTED,
 )
-from tallystick.services.iso.store.tables import ANSWERS, GATEWAY, MESSAGES
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 
 _HALF: Final = 2**32
 _REJECTION: Final = select(ANSWERS.c.id).where(

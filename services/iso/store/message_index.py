@@ -13,15 +13,15 @@ from sqlalchemy import ColumnElement, Connection, Table, bindparam, select, true
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.entry_details import extract_details
 from tallystick.network.iso20022.messages import Message
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.gateway import MESSAGES, SearchTokens, State
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.messages.transaction_ids import derive_transaction_uetr, lacks_uetr
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.search_tokens import compute_search_tokens, compute_text_tokens
 from tallystick.services.iso.store.stored_messages import decrypt_messages
-from tallystick.services.iso.store.tables import MESSAGES, SearchTokens, State
 from tallystick.services.personal_data.record_kinds import SAMPLE_SIZE, After
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 
 BATCH_ROWS: Final = 500
 """Number of messages indexed per database transaction."""

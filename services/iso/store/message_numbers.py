@@ -10,7 +10,7 @@ from typing import Final
 
 from sqlalchemy import ColumnElement, Connection, Executable
 
-from tallystick.services.iso.store.tables import MESSAGES
+from tallystick.services.database.tables.gateway import MESSAGES
 
 _FILE_BITS: Final = 64
 

@@ -31,7 +31,8 @@ from sqlalchemy.exc import IntegrityError
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
-from tallystick.services.books.database.store.customer_payments import CUSTOMER_PAYMENTS
+from tallystick.services.database.store.customer_payments import CUSTOMER_PAYMENTS
+from tallystick.services.database.tables.gateway import ANSWERS, GATEWAY, IS_URGENT, MESSAGES, State
 from tallystick.services.iso.messages.status_requests import STATUS_REQUEST
 from tallystick.services.iso.store.message_numbers import (
     build_number,
@@ -46,7 +47,6 @@ from tallystick.services.iso.store.stored_messages import (
     decrypt_messages,
     split_subject_ids,
 )
-from tallystick.services.iso.store.tables import ANSWERS, GATEWAY, IS_URGENT, MESSAGES, State
 from tallystick.services.personal_data.tables import link_records, relink_record, unlink_records
 from tallystick.services.personal_data.vault import PersonId, Vault
 

@@ -10,10 +10,10 @@ from typing import Final, NamedTuple
 
 from sqlalchemy import ColumnElement, Connection, bindparam, insert, select, update
 
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.interbank import IS_OPEN_OFFER, OFFERS, PASSED
 from tallystick.services.iso.store.interbank_store import Key, Side, State, decode_key
-from tallystick.services.iso.store.interbank_tables import IS_OPEN_OFFER, OFFERS, PASSED
 from tallystick.services.iso.store.offer_state import (
     AcceptanceProof,
     Offer,
@@ -21,7 +21,8 @@ from tallystick.services.iso.store.offer_state import (
     advance_offer,
 )
 from tallystick.services.iso.store.outbox_store import OutboxEntry
-from tallystick.services.personal_data.person_keys import KEY_LIST, batched
+from tallystick.services.personal_data.person_keys import KEY_LIST
+from tallystick.services.sql.batches import batched
 
 
 class OpenOffer(NamedTuple):

@@ -15,13 +15,13 @@ from sqlalchemy import Connection, func, select
 
 from tallystick.network.iso20022.messages import Message
 from tallystick.network.iso20022.values import Batch, Initiation
+from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.iso.messages.message_ids import (
     debited_account,
     deduplication_hash,
     derive_message_key,
 )
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import MESSAGES
 
 REUSED_ID: Final = "DU01"
 REUSED_ID_TEXT: Final = (

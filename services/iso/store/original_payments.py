@@ -7,12 +7,12 @@ from sqlalchemy import Connection, select
 
 from tallystick.network.iso20022.values import Content
 from tallystick.network.proofs.uetr_ids import derive_attempt_id, ids_for_uetr
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.interbank import HUB_CARDS
 from tallystick.services.iso.messages.data_subjects import SubjectsByUetr, referenced_uetrs
 from tallystick.services.iso.store import interbank_store, message_store
-from tallystick.services.iso.store.interbank_tables import HUB_CARDS
 from tallystick.services.iso.store.stored_messages import split_subject_ids
 from tallystick.services.personal_data.vault import PersonId
+from tallystick.services.sql.connections import Database
 
 
 async def read_original_subjects(

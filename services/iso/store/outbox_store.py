@@ -11,13 +11,13 @@ from typing import Any, Final, Literal, NamedTuple
 from sqlalchemy import Connection, Executable, bindparam, delete, exists, func, select, update
 from sqlalchemy.dialects import postgresql, sqlite
 
-from tallystick.services.books.database.store import payment_traces
-from tallystick.services.db.batches import batched
-from tallystick.services.db.changes import Topic, announce
+from tallystick.services.database.store import payment_traces
+from tallystick.services.database.tables.gateway import MESSAGES, OUTBOX
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.store.interbank_store import State, decode_key
-from tallystick.services.iso.store.interbank_tables import PASSED
-from tallystick.services.iso.store.tables import MESSAGES, OUTBOX
 from tallystick.services.personal_data.person_keys import KEY_LIST
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.changes import Topic, announce
 
 Kind = Literal["out", "received", "booked", "offers"]
 """Responses, messages from other banks, notifications, and offers of instant payments with their

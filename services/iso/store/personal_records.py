@@ -13,7 +13,8 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.common.clock import unix_ms
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
-from tallystick.services.books.database.store.approvals import load_approvals_by_id, save_approvals
+from tallystick.services.database.store.approvals import load_approvals_by_id, save_approvals
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES, State
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.limit_usage import preserve_usage
 from tallystick.services.iso.store.message_index import has_stale_tokens, recompute_search_tokens
@@ -27,7 +28,6 @@ from tallystick.services.iso.store.stored_messages import (
     split_subject_ids,
 )
 from tallystick.services.iso.store.subject_reassignment import find_new_subjects
-from tallystick.services.iso.store.tables import ANSWERS, MESSAGES, State
 from tallystick.services.personal_data.record_kinds import (
     DataSubject,
     Record,

@@ -5,8 +5,8 @@ from typing import Final
 from sqlalchemy import Connection, select
 
 from tallystick.network.wire.digest import Tag
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.store.interbank_store import Key, Row, decode_row
-from tallystick.services.iso.store.interbank_tables import PASSED
 
 RESPONSES_MAX: Final = 100
 """Maximum number of responses read for one payment. A recall normally gets one or two."""

@@ -7,8 +7,8 @@ from typing import Final
 
 from tallystick.network.iso20022.entry_details import Details, extract_details
 from tallystick.network.iso20022.messages import Message
+from tallystick.services.database.tables.gateway import SearchTokens
 from tallystick.services.iso.messages.message_ids import is_payment_message
-from tallystick.services.iso.store.tables import SearchTokens
 from tallystick.services.personal_data.identifiers import fold_text
 from tallystick.services.personal_data.vault import Vault
 

@@ -11,10 +11,10 @@ from sqlalchemy import Connection, delete, insert, select, text, update
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.codec import decode
+from tallystick.services.database.tables.gateway import FORMER_ACCOUNTS, GATEWAY, MESSAGES
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.messages.message_ids import PAYMENT_CONTENT_TYPES
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import FORMER_ACCOUNTS, GATEWAY, MESSAGES
 
 LEASE_MS: Final = 30_000
 """How long the exclusive lease of an earlier release's gateway lasts after renewal."""

@@ -3,8 +3,8 @@
 from sqlalchemy import Connection
 
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.books.database.store.migration_runner import migrate
-from tallystick.services.books.index.projection.table_generations import initialize_books
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.migration_runner import migrate
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import Vault
 

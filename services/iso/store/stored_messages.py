@@ -12,6 +12,7 @@ import msgspec
 
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import Content, Header
+from tallystick.services.database.tables.gateway import SearchTokens
 from tallystick.services.iso.messages.data_subjects import SubjectsByUetr, resolve_data_subjects
 from tallystick.services.iso.messages.instant_terms import is_urgent
 from tallystick.services.iso.messages.message_ids import (
@@ -20,7 +21,6 @@ from tallystick.services.iso.messages.message_ids import (
     is_payment_message,
 )
 from tallystick.services.iso.store.search_tokens import compute_search_tokens
-from tallystick.services.iso.store.tables import SearchTokens
 from tallystick.services.personal_data.vault import CorruptRecord, PersonId, Vault
 
 PURPOSE: Final = "iso message"

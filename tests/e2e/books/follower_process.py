@@ -4,9 +4,9 @@ import asyncio
 import sys
 from pathlib import Path
 
-from tallystick.services.books.config import BooksConfig
 from tallystick.services.books.sync.block_follower import follow
-from tallystick.services.db.connections import open_database
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.sql.connections import open_database
 
 
 def make_config(folder: Path) -> BooksConfig:

@@ -12,8 +12,8 @@ from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from tallystick.cli.books.commands import books_app
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.config import load_config
 from tallystick.services.books.sync import resharding
+from tallystick.services.runtime.books_config import load_config
 from tallystick.testing import running_network
 from tallystick.wallet.errors import NotAccepted
 from tallystick.wallet.transport.network_file import NetworkFile

@@ -18,23 +18,23 @@ from sqlalchemy import Connection, func, select, update
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.verifier import Verifier
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.tables import define_generation_tables
-from tallystick.services.books.database.view_models import MemberState
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.queries.network_status import list_validator_statuses
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.books.sync.node_client import NodeConnections
 from tallystick.services.books.sync.node_monitor import HttpStatusSource, NodeMonitor
 from tallystick.services.books.sync.progress import read_follower_progress
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
-from tallystick.services.db.connections import Database, SqliteDatabase, open_database
-from tallystick.services.db.leases import LEASES, create_lease_table
+from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.queries.network_status import list_validator_statuses
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.database.view_models import MemberState
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import Database, SqliteDatabase, open_database
+from tallystick.services.sql.leases import LEASES, create_lease_table
 from tallystick.testing import RunningNetwork, running_network
 from tests.books.ledgers import make_test_genesis
 from tests.books.postgres import server

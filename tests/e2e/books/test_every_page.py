@@ -20,16 +20,16 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.server.http.middleware import PAGES
 from tallystick.services.books.compliance.controls.pages import USAGE
-from tallystick.services.books.compliance.screening.policy import Settings, Start
-from tallystick.services.books.compliance.screening.signed_log import (
+from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
+from tallystick.services.books.web.templating import WEB_FOLDER
+from tallystick.services.compliance.screening.policy import Settings, Start
+from tallystick.services.compliance.screening.signed_log import (
     append_entry,
     read_policy,
     request_change,
 )
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.fraud_tables import NOTICES
-from tallystick.services.books.statements.historical_proofs.replay import generate_proofs
-from tallystick.services.books.web.templating import WEB_FOLDER
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.fraud import NOTICES
 from tallystick.wallet.errors import NotSent, OutcomeUnknown
 from tests.books.approvers import ANNA, BEN, ApprovingBank, LedgerNodes, key_signer
 from tests.books.fraud_alert_scenario import MODEL, REASONS

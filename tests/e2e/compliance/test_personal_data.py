@@ -13,9 +13,9 @@ import pytest
 from tallystick import receipt_from_bytes
 from tallystick.cli.operator_support.books_session import run_with_books
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.compliance.alerts.store import AlertSource, NewAlert, raise_alerts
-from tallystick.services.books.compliance.cases.access_log_queries import verify_access_log_chain
-from tallystick.services.books.database.read_snapshot import Books
+from tallystick.services.compliance.alerts import AlertSource, NewAlert, raise_alerts
+from tallystick.services.compliance.cases.access_log_queries import verify_access_log_chain
+from tallystick.services.database.read_snapshot import Books
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.e2e.commands import run_documented_command

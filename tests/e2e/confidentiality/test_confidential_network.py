@@ -17,7 +17,7 @@ from tallystick.deploy.doctor.confidentiality import diagnose_bank_access, diagn
 from tallystick.deploy.doctor.findings import Verdict
 from tallystick.deploy.systemd.service_requirements import build_books_service
 from tallystick.node.config import load_config
-from tallystick.services.books.config import load_config as load_books_config
+from tallystick.services.runtime.books_config import load_config as load_books_config
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.errors import NotSent

@@ -28,13 +28,13 @@ from tallystick.network.proofs.state_records import (
 from tallystick.network.proofs.statement_verifier import verify_statement
 from tallystick.network.wire.genesis import Parameters
 from tallystick.node.api import signed_reads
-from tallystick.services.books.app.reader import open_books
-from tallystick.services.books.config import load_config
 from tallystick.services.books.index.account_proofs import PROOF_INTERVAL_MS
 from tallystick.services.books.sync.node_client import NodeConnections
 from tallystick.services.books.sync.proof_collector import ProofCollector
 from tallystick.services.iso.delivery.root_keys import LedgerRootKeys
 from tallystick.services.iso.payment.network_rules import NetworkRules
+from tallystick.services.runtime.books_config import load_config
+from tallystick.services.runtime.books_database import open_books
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core import tx_builder
 from tallystick.wallet.errors import Denied, Unreachable

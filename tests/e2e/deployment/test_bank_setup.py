@@ -42,8 +42,8 @@ from tallystick.deploy.credentials.tokens import load_issuer
 from tallystick.deploy.founding.node_process import is_node_running
 from tallystick.network.proofs.governance_records import APPOINTMENT
 from tallystick.services.books.backup.sqlite_store import SqliteStore
-from tallystick.services.books.compliance.screening.signed_log import add_signature, list_proposals
-from tallystick.services.books.database.store.backup_status import read_backup_status
+from tallystick.services.compliance.screening.signed_log import add_signature, list_proposals
+from tallystick.services.database.store.backup_status import read_backup_status
 from tallystick.services.fraud.config import load_config as load_fraud_config
 from tallystick.services.fraud.config import query_books
 from tallystick.services.fraud.monitoring.rule_file import parse_rules

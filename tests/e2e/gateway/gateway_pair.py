@@ -14,7 +14,7 @@ from localnet.gateway import LocalGateway
 from localnet.network import LocalNetwork
 from localnet.waiting import TIMEOUT_S
 from tallystick.network.transport.https_client import pinned_tls_context
-from tallystick.services.books.compliance.screening.lists import ListVersion, activate_list
+from tallystick.services.compliance.screening.lists import ListVersion, activate_list
 from tallystick.testing import running_network
 from tests.e2e.gateway.stepped_gateway import run_gateway
 

@@ -27,16 +27,16 @@ from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Transfer
 from tallystick.services.books.app.http_server import PaymentSubmitter
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.approvals import build_signed_transaction
-from tallystick.services.books.database.store.tables import APPROVAL_EVENTS, APPROVALS
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals import batches
 from tallystick.services.books.payments.approvals.actions import ApprovalActions
-from tallystick.services.books.payments.approvals.queries import ApprovalView, list_approvals
 from tallystick.services.books.payments.approvals.routes import serialize_approval
 from tallystick.services.books.people.personal_records import KINDS
+from tallystick.services.database.queries.approvals import ApprovalView, list_approvals
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.store.approvals import build_signed_transaction
+from tallystick.services.database.tables.screening import BLOCKED, HITS
+from tallystick.services.database.tables.user_data import APPROVAL_EVENTS, APPROVALS
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.iso.payment import payment_processor
 from tallystick.services.iso.payment.approval_requests import status_for_approval
 from tallystick.services.iso.payment.duplicate_check import unknown_result

@@ -17,7 +17,7 @@ from tallystick.network.wire.digest import Tag
 from tallystick.node.api import ledger_reads
 from tallystick.node.api.schemas import IdsResponse
 from tallystick.server.http.credential_store import CredentialStore
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.requests import (
     attempt_request_key,
     has_unscreened_requests,
     load_requests,

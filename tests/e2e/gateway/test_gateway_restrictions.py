@@ -15,7 +15,7 @@ from tallystick import LocalSigner, RestrictionFlag
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.genesis import Parameters
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance.cases.customer_freezes import (
+from tallystick.services.compliance.cases.customer_freezes import (
     freeze_customer,
     read_freeze_state,
 )

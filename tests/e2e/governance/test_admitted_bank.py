@@ -42,8 +42,6 @@ from tallystick.network.proofs.json_format import receipt_to_bytes
 from tallystick.network.wire.genesis import ParticipantEntry
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.server.auth.tokens import Scope
-from tallystick.services.books.app.reader import open_books
-from tallystick.services.books.config import load_config as load_books_config
 from tallystick.services.books.sync.block_follower import follow
 from tallystick.services.fraud.validator_access import ValidatorAccess
 from tallystick.services.iso import service as gateway_service
@@ -51,6 +49,8 @@ from tallystick.services.iso.config import load_config as load_gateway_config
 from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import build_payee
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.runtime.books_config import load_config as load_books_config
+from tallystick.services.runtime.books_database import open_books
 from tallystick.testing import RunningNetwork, running_network
 from tallystick.wallet.core.tx_builder import Terms
 from tests.e2e.compliance.compliance_guide import OFFICER, enter_bank_folder, run, run_until

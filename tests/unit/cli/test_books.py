@@ -20,7 +20,7 @@ def network_folder(tmp_path):
 
 
 def test_init_creates_loadable_config(network_folder):
-    from tallystick.services.books.config import load_config
+    from tallystick.services.runtime.books_config import load_config
 
     result = run_books_init(network_folder, network_folder / "books")
     assert result.exit_code == 0, result.output

@@ -53,7 +53,7 @@ def test_ci_and_long_run_divide_the_cases_and_ci_keeps_both_engines(tmp_path):
 
 def test_ci_uses_postgresql_where_the_sql_differs():
     assert all((ROOT / path.partition("::")[0]).exists() for path in DIALECT_TESTS)
-    for folder, count in (("db", 1), ("relay", 0)):
+    for folder, count in (("sql", 1), ("relay", 0)):
         function = f"tests/unit/services/{folder}/test_a.py::test_a"
         cases = make_cases(1, *DATABASES[1].marks, function=function)
         assert len(selection.select_for_ci(cases)) == count

@@ -26,7 +26,7 @@ from tallystick.node.preflight import check_listen_address
 from tallystick.server.http.health_server import HealthServer
 from tallystick.services.books.app.processes import open_books
 from tallystick.services.books.app.web3_server import Web3Server
-from tallystick.services.books.config import load_config as load_books
+from tallystick.services.runtime.books_config import load_config as load_books
 from tallystick.services.iso.config import load_config as load_gateway
 from tallystick.services.iso.http_client import _connect
 from tallystick.services.iso.service import open_gateway

@@ -9,10 +9,10 @@ import pytest
 
 from tallystick.node import config as node
 from tallystick.server.config import ConfigError
-from tallystick.services.books import config as books
 from tallystick.services.fraud import config as fraud
 from tallystick.services.iso import config as iso
 from tallystick.services.relay import config as relay
+from tallystick.services.runtime import books_config as books
 
 
 @dataclass(frozen=True)

@@ -1,3 +1,1 @@
-"""Compliance cases: a bank's alerts, grouped by customer, and what its officers did about them.
-Includes blocked amounts and reading the access log.
-"""
+"""Routes, pages and exports for cases, customers and the access log."""

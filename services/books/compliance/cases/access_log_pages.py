@@ -7,19 +7,19 @@ from aiohttp import web
 
 from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.api.table_export import EXPORTS
-from tallystick.services.books.compliance.cases.access_log_queries import (
-    list_access_entries,
-    require_log_institution,
-    verify_access_log_chain,
-)
 from tallystick.services.books.compliance.cases.filters import parse_access_query
 from tallystick.services.books.compliance.cases.pages import (
     get_nonempty_fields,
     parse_selected_period,
 )
-from tallystick.services.books.database.store.access_log import AccessAction
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.compliance.cases.access_log_queries import (
+    list_access_entries,
+    require_log_institution,
+    verify_access_log_chain,
+)
+from tallystick.services.database.store.access_log import AccessAction
 
 ACTION_NAMES: Final[Mapping[str, str]] = {
     AccessAction.SIGN_IN: "Sign-in",

@@ -16,14 +16,14 @@ from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import LIMIT_PARAM, OFFICERS, TIME_RANGE_PARAMS
 from tallystick.services.books.api.shard_routing import ShardScope
 from tallystick.services.books.api.table_export import EXPORTS
-from tallystick.services.books.compliance.cases.access_log_queries import (
+from tallystick.services.books.compliance.cases.filters import Period, parse_access_query
+from tallystick.services.compliance.cases.access_log_queries import (
     AccessLogVerification,
     PageOfAccessLog,
     list_access_entries,
     require_log_institution,
     verify_access_log_chain,
 )
-from tallystick.services.books.compliance.cases.filters import Period, parse_access_query
 
 PAGE_PARAMS: Final = {"cursor": "The value of `next` on the previous page.", **LIMIT_PARAM}
 

@@ -13,27 +13,27 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.transactions import Subject
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.services.books.api.dependencies import run_query
-from tallystick.services.books.compliance.cases.blocked_amount_queries import (
+from tallystick.services.books.compliance.cases.filters import parse_case_number
+from tallystick.services.books.payments import control_signing
+from tallystick.services.books.people.payee_directory import resolve_payee
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.cases.blocked_amount_queries import (
     BlockedAmount,
     list_case_blocked_amounts,
 )
-from tallystick.services.books.compliance.cases.filters import parse_case_number
-from tallystick.services.books.compliance.cases.queries import load_case_file
-from tallystick.services.books.compliance.cases.seizures import (
+from tallystick.services.compliance.cases.queries import load_case_file
+from tallystick.services.compliance.cases.seizures import (
     PlannedSeizure,
     SeizureAccounts,
     get_planned_seizure,
     plan_seizure,
 )
-from tallystick.services.books.compliance.cases.views import CaseFile
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.payments import control_signing
-from tallystick.services.books.people.payee_directory import resolve_payee
-from tallystick.services.books.queries.bank_accounts import list_blocked_funds_accounts
-from tallystick.services.books.queries.limit_findings import make_amount_formatter
-from tallystick.services.books.queries.payee_names import with_payee_names
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.cases.views import CaseFile
+from tallystick.services.database.queries.bank_accounts import list_blocked_funds_accounts
+from tallystick.services.database.queries.limit_findings import make_amount_formatter
+from tallystick.services.database.queries.payee_names import with_payee_names
+from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.wallet.core import control_builder, hold_builder
 
 _CHANGED_MESSAGE: Final = (

@@ -8,25 +8,25 @@ from aiohttp import web
 
 from tallystick.network.wire.errors import bad_field_error, bad_request_error
 from tallystick.network.wire.money import asset_decimals
-from tallystick.services.books.compliance.cases.actions import TEXT_MAX
-from tallystick.services.books.compliance.cases.customer_freezes import freeze_customer
-from tallystick.services.books.compliance.cases.customer_queries import (
+from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
+from tallystick.services.books.payments.control_signing import list_signers
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.cases.actions import TEXT_MAX
+from tallystick.services.compliance.cases.customer_freezes import freeze_customer
+from tallystick.services.compliance.cases.customer_queries import (
     PAGE_SIZE,
     SUMMED_MAX,
     load_customer_file,
     require_customer,
     search_customers,
 )
-from tallystick.services.books.compliance.cases.filing import file_alerts
-from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
-from tallystick.services.books.compliance.cases.views import OUTCOME_NAMES
-from tallystick.services.books.payments.control_signing import list_signers
-from tallystick.services.books.queries.customers import END_MS
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest, redirect
-from tallystick.services.db.connections import require_primary
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.cases.views import OUTCOME_NAMES
+from tallystick.services.database.queries.customers import END_MS
 from tallystick.services.personal_data.authors import pseudonymize_subject
 from tallystick.services.personal_data.vault import PersonId
+from tallystick.services.sql.connections import require_primary
 
 PAGES: Final = PageTable(log=None)
 """These handlers write their own access log entries, and show nothing if that fails."""

@@ -6,10 +6,10 @@ from msgspec import UNSET, Struct, UnsetType
 
 from tallystick.network.proofs.history_entries import Hex, Minor, openapi_enum
 from tallystick.services.books.api.documents import Payment
-from tallystick.services.books.compliance.alerts.store import AlertSide, AlertSource
-from tallystick.services.books.compliance.cases.store import EventKind
-from tallystick.services.books.compliance.cases.views import CaseOutcome, LedgerEventKind
-from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.compliance.alerts import AlertSide, AlertSource
+from tallystick.services.compliance.cases.store import EventKind
+from tallystick.services.compliance.cases.views import CaseOutcome, LedgerEventKind
+from tallystick.services.database.view_models import AsOf
 
 HitState: TypeAlias = Annotated[str, openapi_enum("open", "cleared", "confirmed")]
 

@@ -27,10 +27,10 @@ from tallystick.services.books.compliance.cases.export_verification import (
     MANIFEST_FILE,
     receipt_path,
 )
-from tallystick.services.books.compliance.cases.queries import load_case_file
 from tallystick.services.books.compliance.cases.serializers import serialize_case_file
-from tallystick.services.books.compliance.cases.store import EventKind
-from tallystick.services.books.compliance.cases.views import (
+from tallystick.services.compliance.cases.queries import load_case_file
+from tallystick.services.compliance.cases.store import EventKind
+from tallystick.services.compliance.cases.views import (
     EVENT_NAMES,
     OUTCOME_NAMES,
     SOURCE_NAMES,
@@ -41,15 +41,15 @@ from tallystick.services.books.compliance.cases.views import (
     LedgerEvent,
     LedgerEventKind,
 )
-from tallystick.services.books.compliance.holds.queries import load_payments_at
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import IndexedPayment
-from tallystick.services.books.database.visibility import Officer
-from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.queries.limit_findings import make_amount_formatter
-from tallystick.services.books.queries.name_lookup import bank_name
-from tallystick.services.books.queries.payee_names import with_payee_names
-from tallystick.services.books.queries.receipt_redaction import redact_receipt
+from tallystick.services.compliance.holds import load_payments_at
+from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.queries.limit_findings import make_amount_formatter
+from tallystick.services.database.queries.name_lookup import bank_name
+from tallystick.services.database.queries.payee_names import with_payee_names
+from tallystick.services.database.queries.receipt_redaction import redact_receipt
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import IndexedPayment
+from tallystick.services.database.visibility import Officer
 
 FLOW_RECEIPTS_MAX: Final = 500
 """Maximum number of receipts for the money flow, in addition to those of the alerts."""

@@ -8,11 +8,11 @@ from typing import Final, TypeVar
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import parse_account_param, parse_int_param
-from tallystick.services.books.compliance.alerts.store import AlertSource
-from tallystick.services.books.compliance.cases.access_log_queries import AccessQuery
-from tallystick.services.books.compliance.cases.queries import CaseQuery
-from tallystick.services.books.compliance.cases.views import CaseOutcome
-from tallystick.services.books.database.store.access_log import AccessAction
+from tallystick.services.compliance.alerts import AlertSource
+from tallystick.services.compliance.cases.access_log_queries import AccessQuery
+from tallystick.services.compliance.cases.queries import CaseQuery
+from tallystick.services.compliance.cases.views import CaseOutcome
+from tallystick.services.database.store.access_log import AccessAction
 
 E = TypeVar("E", bound=StrEnum)
 Period = tuple[int | None, int | None]

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from tallystick.services.books.compliance.cases.views import AssetFlow, Counterparty
+from tallystick.services.compliance.cases.views import AssetFlow, Counterparty
 
 ROW_PX: Final = 60
 """The height of a label. It must equal the height of `.flow li` in cases.css."""

@@ -12,19 +12,6 @@ from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused, bad_request_error
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.api.query_parameters import parse_int_param
-from tallystick.services.books.compliance.cases.actions import (
-    TEXT_MAX,
-    CaseAction,
-    CaseChange,
-    change_case,
-    open_case,
-)
-from tallystick.services.books.compliance.cases.blocked_amount_queries import (
-    BlockedAmount,
-    list_case_blocked_amounts,
-)
-from tallystick.services.books.compliance.cases.customer_queries import search_customers
-from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.cases.filters import (
     Period,
     parse_case_number,
@@ -32,10 +19,26 @@ from tallystick.services.books.compliance.cases.filters import (
     parse_enum_field,
 )
 from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
-from tallystick.services.books.compliance.cases.queries import STATES, list_cases, load_case_file
 from tallystick.services.books.compliance.cases.routes import send_case_export, send_case_sheet
 from tallystick.services.books.compliance.cases.signed_changes import decide_change, list_changes
-from tallystick.services.books.compliance.cases.views import (
+from tallystick.services.books.payments.account_fields import resolve_account
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.cases.actions import (
+    TEXT_MAX,
+    CaseAction,
+    CaseChange,
+    change_case,
+    open_case,
+)
+from tallystick.services.compliance.cases.blocked_amount_queries import (
+    BlockedAmount,
+    list_case_blocked_amounts,
+)
+from tallystick.services.compliance.cases.customer_queries import search_customers
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.cases.queries import STATES, list_cases, load_case_file
+from tallystick.services.compliance.cases.views import (
     EVENT_NAMES,
     OUTCOME_NAMES,
     SOURCE_NAMES,
@@ -43,12 +46,9 @@ from tallystick.services.books.compliance.cases.views import (
     CaseFile,
     CaseOutcome,
 )
-from tallystick.services.books.compliance.screening.signed_log import SignatureRequired
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Officer, Viewer
-from tallystick.services.books.payments.account_fields import resolve_account
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.screening.signed_log import SignatureRequired
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Officer, Viewer
 from tallystick.wallet.core.screening_statements import build_statement_typed_data
 
 _FILTERS: Final = ("state", "source", "outcome", "owner", "account", "from", "to")

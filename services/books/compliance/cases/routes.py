@@ -31,20 +31,12 @@ from tallystick.services.books.compliance.cases.access_log_routes import (
     has_compliance_scope,
     parse_period,
 )
-from tallystick.services.books.compliance.cases.actions import (
-    CaseAction,
-    CaseChange,
-    change_case,
-    open_case,
-)
 from tallystick.services.books.compliance.cases.export import export_case
-from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.cases.filters import (
     Period,
     parse_case_number,
     parse_case_query,
 )
-from tallystick.services.books.compliance.cases.queries import list_cases, load_case_file
 from tallystick.services.books.compliance.cases.serializers import (
     serialize_case_file,
     serialize_case_summary,
@@ -55,10 +47,18 @@ from tallystick.services.books.compliance.cases.signed_changes import (
     list_case_statements,
     list_changes,
 )
-from tallystick.services.books.compliance.cases.views import CaseOutcome
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store.access_log import AccessAction
-from tallystick.services.books.database.visibility import Officer, require_officer
+from tallystick.services.compliance.cases.actions import (
+    CaseAction,
+    CaseChange,
+    change_case,
+    open_case,
+)
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.cases.queries import list_cases, load_case_file
+from tallystick.services.compliance.cases.views import CaseOutcome
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.access_log import AccessAction
+from tallystick.services.database.visibility import Officer, require_officer
 
 _LIST_REFUSALS: Final = (RejectReason.BAD_REQUEST, RejectReason.NOT_READY)
 

@@ -3,9 +3,9 @@
 from msgspec import UNSET, structs
 
 from tallystick.services.books.api.serializers import build_document
-from tallystick.services.books.compliance.alerts.store import AlertSide
 from tallystick.services.books.compliance.cases import documents
-from tallystick.services.books.compliance.cases.views import (
+from tallystick.services.compliance.alerts import AlertSide
+from tallystick.services.compliance.cases.views import (
     AlertView,
     CaseFile,
     CaseSummary,

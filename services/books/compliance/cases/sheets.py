@@ -16,25 +16,21 @@ from tallystick.services.books.api.spreadsheets.cells import (
     TimestampCell,
 )
 from tallystick.services.books.api.table_export import Table
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.compliance.cases.queries import (
+from tallystick.services.compliance.cases.queries import (
     build_alert_views,
     build_case_summaries,
     build_event_views,
     select_events,
 )
-from tallystick.services.books.compliance.cases.store import DECISIONS, EventKind
-from tallystick.services.books.compliance.cases.views import (
-    EVENT_NAMES,
-    OUTCOME_NAMES,
-    SOURCE_NAMES,
-)
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.case_tables import CASE_EVENTS, CASES
-from tallystick.services.books.database.unknown_entries import STATUS_NAMES
-from tallystick.services.books.database.view_models import IndexedPayment
-from tallystick.services.books.database.visibility import Officer
-from tallystick.services.books.queries.payee_names import with_payee_names
+from tallystick.services.compliance.cases.store import DECISIONS, EventKind
+from tallystick.services.compliance.cases.views import EVENT_NAMES, OUTCOME_NAMES, SOURCE_NAMES
+from tallystick.services.database.queries.payee_names import with_payee_names
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.cases import CASE_EVENTS, CASES
+from tallystick.services.database.unknown_entries import STATUS_NAMES
+from tallystick.services.database.view_models import IndexedPayment
+from tallystick.services.database.visibility import Officer
 
 PAGE_ROWS: Final = 200
 _END_MS: Final = 2**62

@@ -7,20 +7,20 @@ from sqlalchemy import Connection
 from tallystick.common.errors import require_present
 from tallystick.network.wire.errors import bad_field_error
 from tallystick.services.books.compliance.cases.documents import ScreeningChange
-from tallystick.services.books.compliance.cases.views import CaseFile
-from tallystick.services.books.compliance.screening import releases, signed_log
-from tallystick.services.books.compliance.screening.hits import load_hits
-from tallystick.services.books.compliance.screening.policy import (
+from tallystick.services.compliance.cases.views import CaseFile
+from tallystick.services.compliance.screening import releases, signed_log
+from tallystick.services.compliance.screening.hits import load_hits
+from tallystick.services.compliance.screening.policy import (
     Delisting,
     Revocation,
     format_marks,
     get_subject,
 )
-from tallystick.services.books.compliance.screening.stopped_payments import load_stopped_payments
-from tallystick.services.books.compliance.screening.tables import STOPPED
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store import access_log
-from tallystick.services.books.database.visibility import Officer
+from tallystick.services.compliance.screening.stopped_payments import load_stopped_payments
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store import access_log
+from tallystick.services.database.tables.screening import STOPPED
+from tallystick.services.database.visibility import Officer
 from tallystick.services.personal_data.authors import pseudonymize_subject
 
 

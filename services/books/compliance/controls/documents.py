@@ -15,7 +15,7 @@ from tallystick.network.proofs.history_entries import (
     PlaceText,
     openapi_enum,
 )
-from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.database.view_models import AsOf
 
 Action: TypeAlias = Annotated[str, openapi_enum(*DECISIONS)]
 

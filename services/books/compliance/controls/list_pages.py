@@ -9,16 +9,16 @@ from aiohttp import web
 from tallystick.network.proofs.payment_details import parse_account
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.compliance import restrictions
-from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
-from tallystick.services.books.compliance.controls.reported_payments import list_reported_payments
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Page
-from tallystick.services.books.database.visibility import ControlDetail, Viewer
-from tallystick.services.books.queries import limit_rows
-from tallystick.services.books.queries.versions import ControlQuery
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.compliance import restrictions
+from tallystick.services.compliance.limits.incoming_findings import list_incoming_findings
+from tallystick.services.compliance.limits.reported_payments import list_reported_payments
+from tallystick.services.database.queries import limit_rows
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Page
+from tallystick.services.database.visibility import ControlDetail, Viewer
 
 _Query: TypeAlias = Callable[[ReadSnapshot, Viewer, ControlQuery], Page[Any]]
 

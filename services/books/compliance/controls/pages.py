@@ -19,35 +19,35 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.controls import LimitRow, Period, RestrictionFlag
 from tallystick.services.books.api.dependencies import run_query
-from tallystick.services.books.compliance.cases.blocked_amount_queries import list_blocked_amounts
-from tallystick.services.books.compliance.cases.freezes import FREEZE_FLAGS
-from tallystick.services.books.compliance.controls.incoming_findings import (
+from tallystick.services.books.compliance.controls.node_limits import AccountUsage, RowUsage
+from tallystick.services.books.payments import control_signing
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.compliance.cases.blocked_amount_queries import list_blocked_amounts
+from tallystick.services.compliance.cases.freezes import FREEZE_FLAGS
+from tallystick.services.compliance.limits.incoming_findings import (
     IncomingPage,
     list_incoming_findings,
 )
-from tallystick.services.books.compliance.controls.node_limits import AccountUsage, RowUsage
-from tallystick.services.books.compliance.restrictions import (
+from tallystick.services.compliance.restrictions import (
     Customer,
     IndexedRestriction,
     find_customer,
     list_active_restrictions,
     list_restriction_history,
 )
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Page, Party
-from tallystick.services.books.database.visibility import ControlDetail, Viewer
-from tallystick.services.books.payments import control_signing
-from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.limit_findings import make_amount_formatter
-from tallystick.services.books.queries.limit_rows import IndexedLimitSet, list_active_limit_sets
-from tallystick.services.books.queries.name_lookup import (
+from tallystick.services.database.queries.filters import LIMIT_MAX
+from tallystick.services.database.queries.limit_findings import make_amount_formatter
+from tallystick.services.database.queries.limit_rows import IndexedLimitSet, list_active_limit_sets
+from tallystick.services.database.queries.name_lookup import (
     parties_by_number,
     require_readable_account,
 )
-from tallystick.services.books.queries.payee_names import attach_payee_names, with_payee_names
-from tallystick.services.books.queries.versions import ControlQuery
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.payee_names import attach_payee_names, with_payee_names
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Page, Party
+from tallystick.services.database.visibility import ControlDetail, Viewer
 from tallystick.wallet.core import control_builder
 
 USAGE: Final[web.AppKey[Callable[[bytes], Awaitable[AccountUsage | None]]]] = web.AppKey("usage")

@@ -32,19 +32,19 @@ from tallystick.services.books.api.route_terms import (
 from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.api.table_export import EXPORTS
-from tallystick.services.books.compliance import restrictions
 from tallystick.services.books.compliance.controls import documents
-from tallystick.services.books.compliance.controls.incoming_findings import list_incoming_findings
-from tallystick.services.books.compliance.controls.limit_replay import Difference, replay_change
-from tallystick.services.books.compliance.restrictions import find_customer
-from tallystick.services.books.database.cursor import parse_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Page
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries import limit_rows
-from tallystick.services.books.queries.limit_findings import flag_names, serialize_limit_finding
-from tallystick.services.books.queries.name_lookup import require_readable_account
-from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.compliance import restrictions
+from tallystick.services.compliance.limits.incoming_findings import list_incoming_findings
+from tallystick.services.compliance.limits.limit_replay import Difference, replay_change
+from tallystick.services.compliance.restrictions import find_customer
+from tallystick.services.database.cursor import parse_position
+from tallystick.services.database.queries import limit_rows
+from tallystick.services.database.queries.limit_findings import flag_names, serialize_limit_finding
+from tallystick.services.database.queries.name_lookup import require_readable_account
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Page
+from tallystick.services.database.visibility import Viewer
 
 T = TypeVar("T")
 

@@ -1,1 +1,1 @@
-"""Fraud alerts and their dispositions."""
+"""Routes and pages for fraud alerts and their dispositions."""

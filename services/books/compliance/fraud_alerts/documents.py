@@ -6,8 +6,8 @@ from msgspec import Struct
 
 from tallystick.network.proofs.history_entries import Hex, PlaceText
 from tallystick.services.books.api.documents import Payment
-from tallystick.services.books.compliance.fraud_alerts.views import Verdict
-from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.compliance.fraud_alerts.views import Verdict
+from tallystick.services.database.view_models import AsOf
 
 
 class Notice(Struct, frozen=True, kw_only=True):

@@ -9,23 +9,23 @@ from typing import Final
 from aiohttp import web
 
 from tallystick.network.wire.errors import bad_field_error
-from tallystick.services.books.compliance.fraud_alerts.dispositions import (
-    may_record_disposition,
-    record_disposition,
-)
-from tallystick.services.books.compliance.fraud_alerts.queries import (
-    FraudAlertQuery,
-    list_alerts_reviewed_between,
-    query_fraud_alerts,
-)
-from tallystick.services.books.compliance.fraud_alerts.views import FraudAlertView
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.web.formatting import Day
 from tallystick.services.books.web.login import safe_redirect_path
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.compliance.fraud_alerts.dispositions import (
+    may_record_disposition,
+    record_disposition,
+)
+from tallystick.services.compliance.fraud_alerts.queries import (
+    FraudAlertQuery,
+    list_alerts_reviewed_between,
+    query_fraud_alerts,
+)
+from tallystick.services.compliance.fraud_alerts.views import FraudAlertView
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Viewer
 
 OPEN_MAX: Final = 100
 REVIEWED_MAX: Final = 50

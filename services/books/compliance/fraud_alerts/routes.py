@@ -26,15 +26,15 @@ from tallystick.services.books.api.route_terms import (
 from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.api.struct_models import Model
 from tallystick.services.books.compliance.fraud_alerts import documents
-from tallystick.services.books.compliance.fraud_alerts import views as fraud_views
-from tallystick.services.books.compliance.fraud_alerts.dispositions import record_disposition
-from tallystick.services.books.compliance.fraud_alerts.queries import (
+from tallystick.services.compliance.fraud_alerts import views as fraud_views
+from tallystick.services.compliance.fraud_alerts.dispositions import record_disposition
+from tallystick.services.compliance.fraud_alerts.queries import (
     FraudAlertQuery,
     get_fraud_service_status,
     query_fraud_alerts,
     require_fraud_alert,
 )
-from tallystick.services.books.database.cursor import parse_position
+from tallystick.services.database.cursor import parse_position
 
 
 class NewVerdict(Model):

@@ -1,1 +1,1 @@
-"""Payments that are held for manual review."""
+"""The route and the review page for held payments."""

@@ -16,17 +16,17 @@ from tallystick.services.books.api.query_parameters import (
 )
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import LOOKUP_REFUSALS, MIN_HEIGHT_PARAM, READERS
-from tallystick.services.books.compliance.holds.queries import (
+from tallystick.services.compliance.holds import (
     CASES_MAX,
     list_ended_holds,
     query_held_payments,
     require_held_payment,
 )
-from tallystick.services.books.database import view_models
-from tallystick.services.books.database.cursor import parse_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.periods import find_height_at
+from tallystick.services.database import view_models
+from tallystick.services.database.cursor import parse_position
+from tallystick.services.database.queries.periods import find_height_at
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Viewer
 
 ROUTES: Final = BooksRouteTable(has_etags=True, refusals=LOOKUP_REFUSALS)
 

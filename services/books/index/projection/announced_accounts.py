@@ -13,11 +13,11 @@ from tallystick.network.proofs.feed_pages import ANNOUNCED_SERIALS
 from tallystick.network.wire.blocks import Header
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.ids import ParticipantId
-from tallystick.services.books.database.cursor import first_block_position
-from tallystick.services.books.index.certified_block import Block
-from tallystick.services.books.index.projection.bulk_insert import insert_structs
-from tallystick.services.books.index.projection.table_rows import AccountRow
 from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.cursor import first_block_position
+from tallystick.services.database.generations.table_rows import AccountRow
+from tallystick.services.sql.bulk_insert import insert_structs
 
 
 def write_announced_accounts(

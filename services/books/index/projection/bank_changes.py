@@ -17,9 +17,9 @@ from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.network.wire.transactions import ChangeAsset, ChangeBank, ReplaceKeys
 from tallystick.network.wire.transactions.banks import STATUS_ACTIONS, BankAction
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.services.books.database.cursor import INDEX_BITS
-from tallystick.services.books.database.tables import Tables
-from tallystick.services.books.index.projection.bulk_insert import insert_row, insert_rows
+from tallystick.services.database.cursor import INDEX_BITS
+from tallystick.services.database.tables.ledger import Tables
+from tallystick.services.sql.bulk_insert import insert_row, insert_rows
 
 
 class BankChange(NamedTuple):

@@ -14,9 +14,9 @@ from msgspec import Struct
 from msgspec.structs import astuple
 from sqlalchemy import Connection, Select, Table, bindparam, insert, select
 
-from tallystick.services.books.database.shard import Shard
-from tallystick.services.books.database.tables import SETTLED, Tables
-from tallystick.services.books.index.projection.bulk_insert import build_row_update
+from tallystick.services.database.shard import Shard
+from tallystick.services.database.tables.ledger import SETTLED, Tables
+from tallystick.services.sql.bulk_insert import build_row_update
 
 NO_BANK: Final = -1
 """The bank id used for a payer that does not exist."""

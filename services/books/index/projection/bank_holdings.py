@@ -6,13 +6,9 @@ all banks equals the amount issued, less the amount redeemed.
 
 from sqlalchemy import Connection, select
 
-from tallystick.services.books.database.tables import Tables
 from tallystick.services.books.index.projection.bank_flows import NetChanges
-from tallystick.services.books.index.projection.bulk_insert import (
-    build_row,
-    build_row_update,
-    insert_rows,
-)
+from tallystick.services.database.tables.ledger import Tables
+from tallystick.services.sql.bulk_insert import build_row, build_row_update, insert_rows
 
 Holdings = dict[tuple[int, int], tuple[int, int]]
 """Maps (bank, asset) to the last interval in which its total changed, and that total."""

@@ -17,16 +17,11 @@ from tallystick.network.proofs.governance_records import ROLE
 from tallystick.network.proofs.state_records import find_record_owner_bank
 from tallystick.network.wire.transactions import NO_ACCOUNT, Payment, Restrict
 from tallystick.network.wire.transactions.codec import NUMBER_BY_KIND
-from tallystick.services.books.database.control_tables import NO_ROWS
-from tallystick.services.books.index.projection.bulk_insert import (
-    Row,
-    build_row,
-    insert_row,
-    insert_rows,
-)
 from tallystick.services.books.index.projection.calendars import store_calendar
 from tallystick.services.books.index.projection.writer_cache import WriterCache
-from tallystick.services.books.queries.business_dates import load_calendar
+from tallystick.services.database.queries.business_dates import load_calendar
+from tallystick.services.database.tables.controls import NO_ROWS
+from tallystick.services.sql.bulk_insert import Row, build_row, insert_row, insert_rows
 
 _Row = dict[str, Any]
 _HISTORY_COLUMNS: Final = ("flags_before", "rows_before", "kind", "actor")

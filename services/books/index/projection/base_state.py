@@ -20,15 +20,6 @@ from tallystick.network.proofs.receipts import OUTCOME, Cause, Outcome, Status
 from tallystick.network.wire.blocks import Header, Result, compute_link
 from tallystick.network.wire.money import asset_decimals
 from tallystick.network.wire.transactions.codec import body_id, decode_canonical, kind_number
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.gap_tables import CARRIED_INDEX
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.tables import QUARTER_MS, define_generation_tables
-from tallystick.services.books.index.certified_block import Block
-from tallystick.services.books.index.projection.address_index import (
-    get_preferred_address,
-    get_spender_addresses,
-)
 from tallystick.services.books.index.projection.announced_accounts import announce_accounts
 from tallystick.services.books.index.projection.bank_holdings import add_holdings
 from tallystick.services.books.index.projection.base_controls import write_base_controls
@@ -36,18 +27,23 @@ from tallystick.services.books.index.projection.block_writer import (
     select_and_write_blocks,
     write_accounts,
 )
-from tallystick.services.books.index.projection.bulk_insert import (
-    insert_row,
-    insert_rows,
-    insert_structs,
-)
 from tallystick.services.books.index.projection.pauses import get_payment_target
 from tallystick.services.books.index.projection.row_batch import LOW_BITS_MASK, RowBatch
-from tallystick.services.books.index.projection.table_generations import GenerationState
-from tallystick.services.books.index.projection.table_rows import AccountRow, AssetRow, EntryRow
 from tallystick.services.books.index.projection.writer_cache import WriterCache
-from tallystick.services.db.batches import batched
-from tallystick.services.db.changes import Topic, announce
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.generations.address_index import (
+    get_preferred_address,
+    get_spender_addresses,
+)
+from tallystick.services.database.generations.table_generations import GenerationState
+from tallystick.services.database.generations.table_rows import AccountRow, AssetRow, EntryRow
+from tallystick.services.database.tables.gaps import CARRIED_INDEX
+from tallystick.services.database.tables.ledger import QUARTER_MS, define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.bulk_insert import insert_row, insert_rows, insert_structs
+from tallystick.services.sql.changes import Topic, announce
 
 _STATUSES: Final = {int(PendingState.QUEUED): Status.QUEUED}
 

@@ -17,30 +17,10 @@ from sqlalchemy import Connection, select, update
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.bounds import LEGS_MAX
 from tallystick.network.wire.money import asset_decimals
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.tables import (
-    CHUNK_ENTRIES,
-    FORMAT,
-    Tables,
-    define_generation_tables,
-)
-from tallystick.services.books.index.certified_block import Block
-from tallystick.services.books.index.projection.address_index import (
-    assign_addresses,
-    replace_spenders,
-)
 from tallystick.services.books.index.projection.announced_accounts import write_announced_accounts
 from tallystick.services.books.index.projection.bank_changes import write_bank_changes
 from tallystick.services.books.index.projection.bank_flows import add_flows
 from tallystick.services.books.index.projection.bank_holdings import add_holdings
-from tallystick.services.books.index.projection.bulk_insert import (
-    Row,
-    build_row,
-    build_row_update,
-    insert_row,
-    insert_rows,
-    insert_structs,
-)
 from tallystick.services.books.index.projection.calendars import write_calendars
 from tallystick.services.books.index.projection.control_warnings import write_control_warnings
 from tallystick.services.books.index.projection.controls import write_controls
@@ -52,14 +32,34 @@ from tallystick.services.books.index.projection.shard_selection import (
     drop_foreign_rows,
     select_transactions,
 )
-from tallystick.services.books.index.projection.table_generations import (
+from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.generations.address_index import (
+    assign_addresses,
+    replace_spenders,
+)
+from tallystick.services.database.generations.table_generations import (
     NEWER_FORMAT_MESSAGE,
     OLDER_FORMAT_MESSAGE,
     read_generation_state,
 )
-from tallystick.services.books.index.projection.table_rows import EntryRow
-from tallystick.services.books.index.projection.writer_cache import WriterCache
-from tallystick.services.db.changes import Topic, announce
+from tallystick.services.database.generations.table_rows import EntryRow
+from tallystick.services.database.tables.ledger import (
+    CHUNK_ENTRIES,
+    FORMAT,
+    Tables,
+    define_generation_tables,
+)
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.sql.bulk_insert import (
+    Row,
+    build_row,
+    build_row_update,
+    insert_row,
+    insert_rows,
+    insert_structs,
+)
+from tallystick.services.sql.changes import Topic, announce
 
 
 class ConcurrentWriter(OperationalError):

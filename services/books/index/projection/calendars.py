@@ -20,15 +20,10 @@ from tallystick.network.wire.transactions.queues import (
     date_from_number,
     date_to_number,
 )
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.queue_tables import QueueTables
-from tallystick.services.books.index.projection.bulk_insert import (
-    Row,
-    build_row,
-    insert_row,
-    insert_rows,
-)
-from tallystick.services.books.queries.business_dates import load_calendar
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.queries.business_dates import load_calendar
+from tallystick.services.database.tables.queues import QueueTables
+from tallystick.services.sql.bulk_insert import Row, build_row, insert_row, insert_rows
 
 
 class CalendarChange(NamedTuple):

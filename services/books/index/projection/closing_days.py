@@ -12,11 +12,11 @@ from typing import Any
 from sqlalchemy import Connection, Select, Table, delete, func, select, update
 
 from tallystick.network.proofs.business_calendar import find_shortened_dates
-from tallystick.services.books.database.cursor import last_block_position
-from tallystick.services.books.database.queue_tables import QueueTables
-from tallystick.services.books.database.tables import Tables
-from tallystick.services.books.index.projection.bulk_insert import insert_row
-from tallystick.services.books.queries.business_dates import load_calendar
+from tallystick.services.database.cursor import last_block_position
+from tallystick.services.database.queries.business_dates import load_calendar
+from tallystick.services.database.tables.ledger import Tables
+from tallystick.services.database.tables.queues import QueueTables
+from tallystick.services.sql.bulk_insert import insert_row
 
 
 def extend_closing_days(

@@ -25,14 +25,14 @@ from tallystick.network.wire.transactions import (
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import decode_canonical, encode
 from tallystick.network.wire.transactions.queues import ExtendDay
-from tallystick.services.books.database.tables import Tables
 from tallystick.services.books.index.projection.bank_changes import get_root_account
-from tallystick.services.books.index.projection.bulk_insert import insert_row
-from tallystick.services.books.index.projection.decoded_transactions import (
+from tallystick.services.database.blocks.decoded_transactions import (
     RawOutcome,
     TransactionWithOutcome,
 )
-from tallystick.services.books.queries.control_warnings import WarningKind
+from tallystick.services.database.queries.control_warnings import WarningKind
+from tallystick.services.database.tables.ledger import Tables
+from tallystick.services.sql.bulk_insert import insert_row
 
 _WATCHED_KINDS: Final = (Appoint, Change, ChangeBank, ChangePolicy, ExtendDay, ReplaceKeys, Seize)
 _APPROVING_ROLES: Final = (GOVERNOR, FREEZE_AUTHORITY)

@@ -44,16 +44,11 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.codec import kind_number
 from tallystick.network.wire.transactions.controls import NOT_ASSESSED
-from tallystick.services.books.database.control_tables import NO_ROWS, decode_rows
-from tallystick.services.books.database.cursor import INDEX_BITS
-from tallystick.services.books.database.tables import Tables, id_suffixes
-from tallystick.services.books.index.projection.bulk_insert import (
-    Row,
-    build_row,
-    insert_row,
-    insert_rows,
-)
-from tallystick.services.books.index.projection.decoded_transactions import RawFinding
+from tallystick.services.database.blocks.decoded_transactions import RawFinding
+from tallystick.services.database.cursor import INDEX_BITS
+from tallystick.services.database.tables.controls import NO_ROWS, decode_rows
+from tallystick.services.database.tables.ledger import Tables, id_suffixes
+from tallystick.services.sql.bulk_insert import Row, build_row, insert_row, insert_rows
 
 
 class ScreeningHit(NamedTuple):

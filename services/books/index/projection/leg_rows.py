@@ -13,11 +13,7 @@ from tallystick.common.errors import require_present
 from tallystick.contracts.aml.measures.definition import Attempt
 from tallystick.contracts.aml.rule_outcome import HOLD
 from tallystick.contracts.aml.rules.per_payment import R01, R02
-from tallystick.network.proofs.payment_events import (
-    LegEffect,
-    PaymentEvent,
-    decode_payment_event,
-)
+from tallystick.network.proofs.payment_events import LegEffect, PaymentEvent, decode_payment_event
 from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.receipts import INTERIM_STATUSES, OUTCOME, Cause, Status
 from tallystick.network.wire.reason_codes import RejectReason
@@ -42,17 +38,12 @@ from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.controls import PauseAction
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
-from tallystick.services.books.database.cursor import INDEX_BITS, INDEX_MAX
-from tallystick.services.books.database.markers import is_marker_row
-from tallystick.services.books.database.tables import NO_ASSET, QUARTER_MS, id_suffixes
-from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.bank_changes import get_root_account
 from tallystick.services.books.index.projection.bank_flows import (
     Move,
     NettingPass,
     has_intraday_deadline,
 )
-from tallystick.services.books.index.projection.bulk_insert import build_row
 from tallystick.services.books.index.projection.calendars import CalendarChange
 from tallystick.services.books.index.projection.controls import (
     ControlEvent,
@@ -60,7 +51,11 @@ from tallystick.services.books.index.projection.controls import (
     build_attestation_rows,
     find_screening_sources,
 )
-from tallystick.services.books.index.projection.decoded_transactions import (
+from tallystick.services.books.index.projection.pauses import get_action_target, get_payment_target
+from tallystick.services.books.index.projection.row_batch import RowBatch, append_entry
+from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.blocks.decoded_transactions import (
     ISSUE,
     REDEEM,
     TRANSFER,
@@ -68,10 +63,11 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     encode_notable_findings,
     select_row_legs,
 )
-from tallystick.services.books.index.projection.pauses import get_action_target, get_payment_target
-from tallystick.services.books.index.projection.row_batch import RowBatch, append_entry
-from tallystick.services.books.index.projection.table_rows import PaymentRow
-from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.database.cursor import INDEX_BITS, INDEX_MAX
+from tallystick.services.database.generations.table_rows import PaymentRow
+from tallystick.services.database.markers import is_marker_row
+from tallystick.services.database.tables.ledger import NO_ASSET, QUARTER_MS, id_suffixes
+from tallystick.services.sql.bulk_insert import build_row
 
 _SETTLED: Final = int(Status.SETTLED)
 

@@ -12,9 +12,9 @@ from sqlalchemy import Connection, delete
 
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, Instruction
-from tallystick.services.books.database.tables import Tables
-from tallystick.services.books.index.projection.bulk_insert import insert_rows
-from tallystick.services.db.batches import batched
+from tallystick.services.database.tables.ledger import Tables
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.bulk_insert import insert_rows
 
 
 def get_payment_target(payment: Any, digest: bytes) -> bytes:

@@ -13,11 +13,11 @@ from tallystick.network.proofs.payment_refs import get_payment_reference
 from tallystick.network.proofs.pending_records import PendingState, deal_key
 from tallystick.network.wire.transactions import Instruction, Transaction, all_parties
 from tallystick.network.wire.transactions.codec import decode_canonical
-from tallystick.services.books.database.cursor import INDEX_BITS
-from tallystick.services.books.database.tables import Number, Tables
-from tallystick.services.books.index.projection.bulk_insert import Row, insert_rows, insert_structs
 from tallystick.services.books.index.projection.pauses import write_pauses
-from tallystick.services.db.batches import batched
+from tallystick.services.database.cursor import INDEX_BITS
+from tallystick.services.database.tables.ledger import Number, Tables
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.bulk_insert import Row, insert_rows, insert_structs
 
 
 class PartyRow(Struct, gc=False):

@@ -6,9 +6,9 @@ from dataclasses import dataclass, field
 from sqlalchemy import Connection, Table, bindparam, delete, update
 
 from tallystick.network.wire.transactions.queues import ManageQueue, QueueAction
-from tallystick.services.books.database.tables import Tables
-from tallystick.services.books.index.projection.bulk_insert import Row, insert_rows
 from tallystick.services.books.index.projection.closing_days import extend_closing_days
+from tallystick.services.database.tables.ledger import Tables
+from tallystick.services.sql.bulk_insert import Row, insert_rows
 
 
 @dataclass(slots=True)

@@ -4,22 +4,22 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from tallystick.network.wire.transactions import NewAsset
-from tallystick.services.books.database.tables import CHUNK_ENTRIES
 from tallystick.services.books.index.projection.bank_changes import BankChange
 from tallystick.services.books.index.projection.bank_flows import Move, NetChanges, NettingPass
-from tallystick.services.books.index.projection.bulk_insert import Row
 from tallystick.services.books.index.projection.calendars import CalendarChange
 from tallystick.services.books.index.projection.control_warnings import AuthorityEvent
 from tallystick.services.books.index.projection.controls import ControlEvent
 from tallystick.services.books.index.projection.pending import PendingRows
 from tallystick.services.books.index.projection.queues import QueueRows
-from tallystick.services.books.index.projection.table_rows import (
+from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.database.generations.table_rows import (
     AccountRow,
     AssetRow,
     EntryRow,
     PaymentRow,
 )
-from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.database.tables.ledger import CHUNK_ENTRIES
+from tallystick.services.sql.bulk_insert import Row
 
 LOW_BITS_MASK: Final = 2**63 - 1
 """Mask for the bits of a cumulative outflow stored in `out_minor`. `out_turns` stores the rest."""

@@ -24,23 +24,19 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.banks import BankAction
 from tallystick.network.wire.transactions.codec import decode_canonical, encode
-from tallystick.services.books.database.cursor import INDEX_BITS
-from tallystick.services.books.database.tables import (
-    CHUNK_ENTRIES,
-    NO_ASSET,
-    QUARTER_MS,
-    id_suffixes,
-)
-from tallystick.services.books.index.certified_block import Block
-from tallystick.services.books.index.projection.address_index import (
-    get_preferred_address,
-    get_spender_addresses,
-)
 from tallystick.services.books.index.projection.bank_changes import BankChange, get_root_account
 from tallystick.services.books.index.projection.bank_flows import Move, has_intraday_deadline
-from tallystick.services.books.index.projection.bulk_insert import build_row
 from tallystick.services.books.index.projection.control_warnings import select_authority_events
-from tallystick.services.books.index.projection.decoded_transactions import (
+from tallystick.services.books.index.projection.leg_rows import BlockRows
+from tallystick.services.books.index.projection.pauses import get_payment_target
+from tallystick.services.books.index.projection.pending import (
+    load_pending_payments,
+    load_start_times,
+)
+from tallystick.services.books.index.projection.row_batch import LOW_BITS_MASK, RowBatch
+from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.blocks.decoded_transactions import (
     ISSUE,
     PAYMENT,
     TRANSFER,
@@ -51,21 +47,25 @@ from tallystick.services.books.index.projection.decoded_transactions import (
     encode_notable_findings,
     select_row_legs,
 )
-from tallystick.services.books.index.projection.leg_rows import BlockRows
-from tallystick.services.books.index.projection.pauses import get_payment_target
-from tallystick.services.books.index.projection.pending import (
-    load_pending_payments,
-    load_start_times,
+from tallystick.services.database.cursor import INDEX_BITS
+from tallystick.services.database.generations.address_index import (
+    get_preferred_address,
+    get_spender_addresses,
 )
-from tallystick.services.books.index.projection.row_batch import LOW_BITS_MASK, RowBatch
-from tallystick.services.books.index.projection.table_rows import (
+from tallystick.services.database.generations.table_rows import (
     AccountRow,
     AssetRow,
     EntryRow,
     PaymentRow,
 )
-from tallystick.services.books.index.projection.writer_cache import WriterCache
-from tallystick.services.books.queries.pauses import load_pauses
+from tallystick.services.database.queries.pauses import load_pauses
+from tallystick.services.database.tables.ledger import (
+    CHUNK_ENTRIES,
+    NO_ASSET,
+    QUARTER_MS,
+    id_suffixes,
+)
+from tallystick.services.sql.bulk_insert import build_row
 
 SETTLED: Final = int(Status.SETTLED)
 _PAYMENT_KINDS: Final = (TRANSFER, ISSUE, PAYMENT)

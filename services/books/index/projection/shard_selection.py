@@ -31,18 +31,18 @@ from tallystick.network.wire.transactions import (
     all_parties,
 )
 from tallystick.network.wire.transactions.queues import ExtendDay, ManageQueue, SetCalendar
-from tallystick.services.books.index.certified_block import Block
 from tallystick.services.books.index.projection.bank_changes import get_root_account
 from tallystick.services.books.index.projection.controls import ControlEvent
-from tallystick.services.books.index.projection.decoded_transactions import (
+from tallystick.services.books.index.projection.pending import load_pending_payments
+from tallystick.services.books.index.projection.row_batch import RowBatch
+from tallystick.services.books.index.projection.writer_cache import WriterCache
+from tallystick.services.database.blocks.certified_block import Block
+from tallystick.services.database.blocks.decoded_transactions import (
     RawOutcome,
     RawTransfer,
     decode_deferred_outcomes,
     decode_with_outcomes,
 )
-from tallystick.services.books.index.projection.pending import load_pending_payments
-from tallystick.services.books.index.projection.row_batch import RowBatch
-from tallystick.services.books.index.projection.writer_cache import WriterCache
 
 _SHARED_KINDS: Final = (
     OpenAccount,

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, Integer, column, func, select, values
 
-from tallystick.services.books.database.shard import Shard, load_shard
-from tallystick.services.books.database.tables import Tables
 from tallystick.services.books.index.projection.bank_holdings import read_latest_holdings
-from tallystick.services.db.batches import batched
+from tallystick.services.database.shard import Shard, load_shard
+from tallystick.services.database.tables.ledger import Tables
+from tallystick.services.sql.batches import batched
 
 CACHED_MAX: Final = 100_000
 """Maximum number of cached accounts (19 MB) and of cached latest entries (31 MB)."""

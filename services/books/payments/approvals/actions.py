@@ -25,9 +25,20 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
 from tallystick.network.wire.transactions import Transaction
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.access_log import lock_access_log_head
-from tallystick.services.books.database.store.approvals import (
+from tallystick.services.database.queries.approvals import (
+    ApprovalState,
+    ApprovalView,
+    build_views,
+    find_id_uses,
+    get_approval,
+)
+from tallystick.services.database.queries.name_lookup import (
+    lookup_account_bank,
+    require_readable_account,
+)
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.store.approvals import (
     Step,
     StepAction,
     StoredApproval,
@@ -36,21 +47,10 @@ from tallystick.services.books.database.store.approvals import (
     record_last_steps,
     visibility_condition,
 )
-from tallystick.services.books.database.store.tables import APPROVALS
-from tallystick.services.books.database.visibility import Viewer, get_user_name
-from tallystick.services.books.payments.approvals.queries import (
-    ApprovalState,
-    ApprovalView,
-    build_views,
-    find_id_uses,
-    get_approval,
-)
-from tallystick.services.books.queries.name_lookup import (
-    lookup_account_bank,
-    require_readable_account,
-)
-from tallystick.services.db.batches import batched
+from tallystick.services.database.tables.user_data import APPROVALS
+from tallystick.services.database.visibility import Viewer, get_user_name
 from tallystick.services.personal_data.authors import pseudonymize_subject
+from tallystick.services.sql.batches import batched
 from tallystick.wallet.core import approvals
 from tallystick.wallet.core.approval_terms import Approvable, read_paid_request
 from tallystick.wallet.core.payee_credential import PayeeCredential

@@ -15,7 +15,6 @@ from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, LOOKUP_R
 from tallystick.services.books.api.schemas import Model
 from tallystick.services.books.api.serializers import serialize_as_of
 from tallystick.services.books.payments.approvals import batches
-from tallystick.services.books.payments.approvals.queries import get_batch, has_file_approval
 from tallystick.services.books.payments.approvals.routes import (
     READERS,
     SIGNERS,
@@ -24,6 +23,7 @@ from tallystick.services.books.payments.approvals.routes import (
     decode_prepared_transaction,
     serialize_approval,
 )
+from tallystick.services.database.queries.approvals import get_batch, has_file_approval
 from tallystick.wallet.core.approval_terms import BATCH_MAX
 
 PAGE_SIZE: Final = 250

@@ -22,10 +22,23 @@ from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.text_checks import plain
 from tallystick.network.wire.transactions import Payment, Transaction, Transfer
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.store import payment_references
-from tallystick.services.books.database.store.access_log import lock_access_log_head
-from tallystick.services.books.database.store.approvals import (
+from tallystick.services.books.payments.approvals.actions import (
+    ApprovalActions,
+    carry_history,
+    normalize_reason,
+)
+from tallystick.services.database.queries.approvals import (
+    ApprovalState,
+    ApprovalView,
+    find_id_uses,
+    get_batch,
+)
+from tallystick.services.database.queries.gaps import require_unused_id
+from tallystick.services.database.queries.payments import find_payment_by_key
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store import payment_references
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.store.approvals import (
     FileLine,
     Step,
     StepAction,
@@ -33,23 +46,10 @@ from tallystick.services.books.database.store.approvals import (
     load_approvals_by_id,
     record_last_steps,
 )
-from tallystick.services.books.database.store.tables import APPROVALS
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.payments.approvals.actions import (
-    ApprovalActions,
-    carry_history,
-    normalize_reason,
-)
-from tallystick.services.books.payments.approvals.queries import (
-    ApprovalState,
-    ApprovalView,
-    find_id_uses,
-    get_batch,
-)
-from tallystick.services.books.queries.gaps import require_unused_id
-from tallystick.services.books.queries.payments import find_payment_by_key
-from tallystick.services.db.batches import batched
+from tallystick.services.database.tables.user_data import APPROVALS
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.batches import batched
 from tallystick.wallet.core.approval_terms import BATCH_MAX
 from tallystick.wallet.core.reformatted_ids import iter_former_references
 from tallystick.wallet.core.tx_builder import has_same_intent

@@ -11,17 +11,13 @@ from sqlalchemy import Connection, select, update
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.store.approval_events import (
-    EventType,
-    NewEvent,
-    append_events,
-)
-from tallystick.services.books.database.store.approvals import load_approvals
-from tallystick.services.books.database.store.tables import APPROVALS
-from tallystick.services.books.payments.approvals.queries import build_views
-from tallystick.services.db.changes import Topic, announce
+from tallystick.services.database.queries.approvals import build_views
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.store.approval_events import EventType, NewEvent, append_events
+from tallystick.services.database.store.approvals import load_approvals
+from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic, announce
 
 POLL_INTERVAL_S: Final = 5.0
 CHECKED_MAX: Final = 500

@@ -13,16 +13,16 @@ from msgspec import structs
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.ids import ParticipantId
 from tallystick.network.wire.transactions import ManageQueue, Resolve
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Party
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, ApprovalActions
-from tallystick.services.books.queries.name_lookup import load_parties_by_account
-from tallystick.services.books.queries.payee_names import attach_payee_names, load_account_names
-from tallystick.services.books.queries.payments import get_payment_legs
 from tallystick.services.books.web.browser_signatures import build_signing_template_values
 from tallystick.services.books.web.formatting import Zone
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.name_lookup import load_parties_by_account
+from tallystick.services.database.queries.payee_names import attach_payee_names, load_account_names
+from tallystick.services.database.queries.payments import get_payment_legs
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Party
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.approval_terms import (
     Approvable,
     Description,

@@ -30,13 +30,13 @@ from tallystick.services.books.api.route_terms import (
 )
 from tallystick.services.books.api.schemas import AsOf, Model
 from tallystick.services.books.api.serializers import serialize_as_of
-from tallystick.services.books.database.store.approvals import StepAction, build_signed_transaction
 from tallystick.services.books.payments.approvals.actions import SIGNING_RULES, ApprovalActions
-from tallystick.services.books.payments.approvals.queries import (
+from tallystick.services.database.queries.approvals import (
     ApprovalState,
     ApprovalView,
     list_approvals,
 )
+from tallystick.services.database.store.approvals import StepAction, build_signed_transaction
 
 
 class ApprovalStep(Model):

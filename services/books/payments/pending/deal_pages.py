@@ -17,8 +17,6 @@ from tallystick.network.wire.errors import Refused, bad_field_error
 from tallystick.network.wire.ids import AccountId, PaymentId
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import Instruction, Leg
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.account_fields import resolve_party
 from tallystick.services.books.payments.duplicate_check import choose_attempt_key
 from tallystick.services.books.payments.form import (
@@ -35,18 +33,20 @@ from tallystick.services.books.payments.signed_actions import (
     load_network_terms,
     render_signing_page,
 )
-from tallystick.services.books.queries.pending import (
+from tallystick.services.books.web.amount_input import normalize_typed_amount
+from tallystick.services.books.web.browser_signatures import read_submit_form
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.queries.pending import (
     PendingPayment,
     PendingQuery,
     TermDifference,
     compare_deal_terms,
     list_pending_payments,
 )
-from tallystick.services.books.queries.rejection_advice import format_money
-from tallystick.services.books.web.amount_input import normalize_typed_amount
-from tallystick.services.books.web.browser_signatures import read_submit_form
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.queries.rejection_advice import format_money
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core import instruction_builder as build
 from tallystick.wallet.core.deal import (
     Deal,

@@ -15,9 +15,6 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import decode_digest
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf, Page, Party
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.instructions import (
     FinalOutcome,
     get_authorization_or_deal,
@@ -30,16 +27,19 @@ from tallystick.services.books.payments.signed_actions import (
     load_network_terms,
     render_signing_page,
 )
-from tallystick.services.books.queries.payee_names import with_payee_names
-from tallystick.services.books.queries.pending import (
-    PendingPayment,
-    PendingQuery,
-    list_pending_payments,
-)
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import read_submit_form
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.queries.payee_names import with_payee_names
+from tallystick.services.database.queries.pending import (
+    PendingPayment,
+    PendingQuery,
+    list_pending_payments,
+)
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import AsOf, Page, Party
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.instruction_builder import derive_pending_key
 
 _RESOLVE_ACTIONS: Final = {

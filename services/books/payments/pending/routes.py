@@ -23,9 +23,9 @@ from tallystick.services.books.api.route_terms import (
     READERS,
 )
 from tallystick.services.books.api.serializers import build_document
-from tallystick.services.books.database.cursor import parse_position
-from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.queries import pending
+from tallystick.services.database.cursor import parse_position
+from tallystick.services.database.queries import pending
+from tallystick.services.database.view_models import AsOf
 
 _STATES: Final = {name: state for state, name in pending.STATE_NAMES.items()}
 

@@ -20,7 +20,6 @@ from tallystick.network.wire.ids import AccountId
 from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.payments.form import SUBMITTER, load_payment_form_options
 from tallystick.services.books.payments.signed_actions import load_network_terms
-from tallystick.services.books.queries.active_limits import get_protocol_level
 from tallystick.services.books.web.amount_input import normalize_typed_amount
 from tallystick.services.books.web.browser_signatures import (
     json_safe_typed_data,
@@ -29,6 +28,7 @@ from tallystick.services.books.web.browser_signatures import (
 )
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.active_limits import get_protocol_level
 from tallystick.wallet.core.instruction_builder import LEVEL, check_leg_count
 from tallystick.wallet.core.payee_credential import (
     PayeeCredential,

@@ -11,17 +11,20 @@ from typing import Final
 from sqlalchemy import and_, select
 
 from tallystick.network.proofs.pending_records import PendingState
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.gap_tables import REQUESTS_ACCOUNT
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset, Line, Page
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.gaps import require_no_blocking_gap, require_unused_id
-from tallystick.services.books.queries.index_ranges import PAYEE, payment_side_index_range
-from tallystick.services.books.queries.index_scan import EXTRA_ROWS_MAX, truncate_page
-from tallystick.services.books.queries.name_lookup import assets_by_number, require_readable_account
-from tallystick.services.books.queries.row_mapping import build_history_lines
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.filters import LIMIT_MAX
+from tallystick.services.database.queries.gaps import require_no_blocking_gap, require_unused_id
+from tallystick.services.database.queries.index_ranges import PAYEE, payment_side_index_range
+from tallystick.services.database.queries.index_scan import EXTRA_ROWS_MAX, truncate_page
+from tallystick.services.database.queries.name_lookup import (
+    assets_by_number,
+    require_readable_account,
+)
+from tallystick.services.database.queries.row_mapping import build_history_lines
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.gaps import REQUESTS_ACCOUNT
+from tallystick.services.database.view_models import Asset, Line, Page
+from tallystick.services.database.visibility import Viewer
 
 PROCESSING_MAX: Final = 200
 """Maximum number of held payments per response. A request normally has at most one."""

@@ -12,17 +12,17 @@ from tallystick.services.books.api import serializers
 from tallystick.services.books.api.dependencies import get_viewer, run_query
 from tallystick.services.books.api.route_table import QUERY, BooksRouteTable
 from tallystick.services.books.api.route_terms import ACCOUNT_REFUSALS, MIN_HEIGHT_PARAM, READERS
-from tallystick.services.books.database.cursor import LedgerPosition, parse_position
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.pending.routes import (
     PendingPayment,
     serialize_pending_payment,
 )
 from tallystick.services.books.payments.requests import queries as payment_requests
-from tallystick.services.books.queries.filters import LIMIT_MAX
-from tallystick.services.books.queries.pending import PendingQuery, list_pending_payments
+from tallystick.services.database.cursor import LedgerPosition, parse_position
+from tallystick.services.database.queries.filters import LIMIT_MAX
+from tallystick.services.database.queries.pending import PendingQuery, list_pending_payments
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import AsOf
+from tallystick.services.database.visibility import Viewer
 
 
 class ProcessingPayment(Struct, frozen=True, kw_only=True):

@@ -11,23 +11,15 @@ from pathlib import Path
 from typing import Any, Final
 
 import structlog
-from sqlalchemy import (
-    ColumnElement,
-    Connection,
-    Row,
-    delete,
-    insert,
-    select,
-    update,
-)
+from sqlalchemy import ColumnElement, Connection, Row, delete, insert, select, update
 
 from tallystick.common.child_processes import tallystick_command
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.permanent_tables import PROOF_JOBS
-from tallystick.services.books.index.block_store.block_ranges import is_following_feed
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.block_ranges import is_following_feed
+from tallystick.services.database.tables.permanent import PROOF_JOBS
+from tallystick.services.sql.connections import Database
 
 OPEN_MAX: Final = 100
 """Maximum number of pending jobs. A single replay completes all of them."""

@@ -33,14 +33,7 @@ from tallystick.node.core.ledger import schema
 from tallystick.node.core.ledger.ledger import Ledger
 from tallystick.node.core.mempool.admission import BodyChecker
 from tallystick.node.maintenance.store_factory import create_scratch_store
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.index.account_proofs import store_proof
-from tallystick.services.books.index.block_store.block_ranges import (
-    load_full_range,
-    load_stored_range,
-)
-from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.statements.historical_proofs.jobs import (
     ProofJob,
     fail_proof_jobs,
@@ -48,7 +41,11 @@ from tallystick.services.books.statements.historical_proofs.jobs import (
     record_job_progress,
 )
 from tallystick.services.books.sync.node_history import NodeHistory
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.block_ranges import load_full_range, load_stored_range
+from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.sql.connections import Database
 
 PROOF_GAP_MS: Final = RECORD_INTERVAL_MS_MAX - 3_600_000
 """Maximum time between two proofs, an hour less than a statement allows."""

@@ -18,9 +18,6 @@ from tallystick.network.wire.transactions.instructions import ResolveAction
 from tallystick.network.wire.transactions.queues import QueueAction
 from tallystick.services.books.api.dependencies import run_query
 from tallystick.services.books.api.query_parameters import decode_digest
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf
 from tallystick.services.books.payments.approvals.preparation import render_approval_if_required
 from tallystick.services.books.payments.control_signing import (
     Fact,
@@ -28,14 +25,17 @@ from tallystick.services.books.payments.control_signing import (
     read_bank_form,
     render_sign_page,
 )
-from tallystick.services.books.queries.rejection_advice import format_money
-from tallystick.services.books.treasury.queues.queries import (
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.queues import (
     QueuedPayment,
     find_queue_exit_position,
     find_queued_payment,
 )
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest, redirect
+from tallystick.services.database.queries.rejection_advice import format_money
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import AsOf
 from tallystick.wallet.core.tx_builder import build_envelope
 
 PAGES: Final = PageTable()

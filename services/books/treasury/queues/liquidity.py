@@ -16,28 +16,18 @@ from zoneinfo import ZoneInfo
 from tallystick.contracts.queues.netting import STEPS_PER_PAYMENT, Obligation, choose_payments
 from tallystick.network.proofs.governance_records import SETTLEMENT_ACCOUNT
 from tallystick.network.wire.errors import bad_request_error
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import Asset, Party, Point, Totals
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.bank_accounts import derive_root_account
-from tallystick.services.books.queries.business_dates import (
+from tallystick.services.database.queries.bank_accounts import derive_root_account
+from tallystick.services.database.queries.business_dates import (
     BusinessPeriod,
     get_business_period,
     get_current_business_date,
 )
-from tallystick.services.books.queries.limit_rows import get_bank_role_holders
-from tallystick.services.books.queries.name_lookup import (
+from tallystick.services.database.queries.limit_rows import get_bank_role_holders
+from tallystick.services.database.queries.name_lookup import (
     load_parties_by_account,
     lookup_account_number,
 )
-from tallystick.services.books.queries.statements import (
-    Turnover,
-    build_empty_totals,
-    compute_turnover,
-    fetch_period_balance_curve,
-    fetch_statement_totals,
-)
-from tallystick.services.books.treasury.queues.queries import (
+from tallystick.services.database.queries.queues import (
     Funds,
     list_queued_assets,
     load_funds,
@@ -45,6 +35,16 @@ from tallystick.services.books.treasury.queues.queries import (
     require_asset,
     require_readable_bank,
 )
+from tallystick.services.database.queries.statements import (
+    Turnover,
+    build_empty_totals,
+    compute_turnover,
+    fetch_period_balance_curve,
+    fetch_statement_totals,
+)
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Asset, Party, Point, Totals
+from tallystick.services.database.visibility import Viewer
 
 SEARCH_STEPS: Final = 50_000
 """The steps, of about a microsecond, that one prediction may use beyond the minimum."""

@@ -15,18 +15,17 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.queues import BusinessDay, date_from_number
 from tallystick.services.books.api.query_parameters import parse_int_param
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.view_models import AsOf, Asset
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.control_signing import can_sign
-from tallystick.services.books.queries.active_limits import list_asset_codes
-from tallystick.services.books.queries.bank_positions import list_bank_positions
-from tallystick.services.books.queries.business_dates import (
+from tallystick.services.books.treasury.queues.liquidity import BankLiquidity, get_bank_liquidity
+from tallystick.services.books.web.page_table import PageTable
+from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.queries.active_limits import list_asset_codes
+from tallystick.services.database.queries.bank_positions import list_bank_positions
+from tallystick.services.database.queries.business_dates import (
     find_assets_with_calendar,
     load_current_calendar,
 )
-from tallystick.services.books.treasury.queues.liquidity import BankLiquidity, get_bank_liquidity
-from tallystick.services.books.treasury.queues.queries import (
+from tallystick.services.database.queries.queues import (
     QueuedPayment,
     attach_queued_payment_messages,
     get_bank_queue,
@@ -35,8 +34,9 @@ from tallystick.services.books.treasury.queues.queries import (
     require_asset,
     require_readable_bank,
 )
-from tallystick.services.books.web.page_table import PageTable
-from tallystick.services.books.web.request_context import PageRequest
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import AsOf, Asset
+from tallystick.services.database.visibility import Viewer
 
 PAGE_SIZE: Final = 100
 """The number of queued payments on one page."""

@@ -21,14 +21,14 @@ from tallystick.services.books.api.route_terms import (
 )
 from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.api.shard_routing import ShardScope
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.queries.business_dates import (
+from tallystick.services.books.treasury.queues import liquidity, schemas
+from tallystick.services.database.queries import queues
+from tallystick.services.database.queries.business_dates import (
     business_days,
     get_current_business_date,
     load_current_calendar,
 )
-from tallystick.services.books.treasury.queues import liquidity, schemas
-from tallystick.services.books.treasury.queues import queries as queues
+from tallystick.services.database.read_snapshot import ReadSnapshot
 
 _ASSET_PARAM: Final = {"asset": "An asset code, such as USD. Required."}
 _BANK_PARAM: Final = {"bank": "The bank's number. Required for a regulator."}

@@ -5,7 +5,7 @@ from typing import Annotated, TypeAlias
 from msgspec import Struct
 
 from tallystick.network.proofs.history_entries import Hex, Minor, Party, PlaceText, openapi_enum
-from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.database.view_models import AsOf
 
 PhaseName: TypeAlias = Annotated[
     str,

@@ -27,7 +27,7 @@ from tallystick.server.process.credential_expiry import CredentialKind, Expiry, 
 from tallystick.server.ratelimit.quotas import Quotas
 from tallystick.server.ratelimit.redis_quotas import create_shared_limits_gauge
 from tallystick.services.books.app.status_handlers import BooksGauges
-from tallystick.services.books.database.cache.local_cache import CacheMetrics
+from tallystick.services.database.cache.local_cache import CacheMetrics
 from tallystick.services.fraud.health import FraudServiceStatus as FraudProgress
 from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.relay.health import RelayCollector as RelayMeters

@@ -10,7 +10,7 @@ from tallystick.deploy.bank.settings import AssetSettings, BankSettings
 from tallystick.deploy.bank.staff_checks import check_staff
 from tallystick.deploy.doctor.findings import Verdict
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.compliance.screening.policy import Policy, Settings
+from tallystick.services.compliance.screening.policy import Policy, Settings
 from tallystick.wallet.core.signing_limits import SigningAllowance
 from tallystick.wallet.reads.node_reader import Balance
 

@@ -25,10 +25,10 @@ from tallystick.deploy.systemd.service_requirements import (
 )
 from tallystick.deploy.systemd.unit_files import Service, quote_argument
 from tallystick.node.config import load_config
-from tallystick.services.books.config import load_config as load_books
 from tallystick.services.fraud.config import load_config as load_fraud
 from tallystick.services.iso.config import load_config as load_hub
 from tallystick.services.relay.config import load_config as load_relay
+from tallystick.services.runtime.books_config import load_config as load_books
 
 NOW_MS = 1_700_000_000_000
 EXPOSURE_MAX = 15

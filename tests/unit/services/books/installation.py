@@ -11,13 +11,13 @@ from tallystick.services.books.backup import key_reconciliation, restoration
 from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.restoration import RestoreSource
 from tallystick.services.books.backup.stores import open_backup_store
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.store import payment_references
 from tallystick.services.personal_data.key_upgrade import ALL_TABLES
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.sql.connections import open_database
 from tests.books.customers import build_books_with_two_customers
 
 

@@ -14,16 +14,16 @@ from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewLimit, NewRole
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.store.fraud_tables import NOTICES, Reason
 from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.db.connections import Database
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.fraud import NOTICES, Reason
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.score_recorder import ResultBuffer, read_recorded_position
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.scorer import PaymentScorer
 from tallystick.services.fraud.stream_scorer import ScoringStream
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.held_payment_scenario import people_decide
 from tests.books.ledgers import (

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from tallystick.services.books.database.store.fraud_tables import Reason
+from tallystick.services.database.tables.fraud import Reason
 from tallystick.services.fraud.explanations import REASONS_MAX, explain_score
 from tallystick.services.fraud.features import NAMES, Features
 from tests.unit.services.fraud.trained_models import small_model, training_examples

@@ -10,17 +10,17 @@ from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import DAY_MS
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.compliance.alerts.store import AlertSource, NewAlert, raise_alerts
 from tallystick.services.books.compliance.cases import sheets
-from tallystick.services.books.compliance.cases.actions import CaseAction, CaseChange, change_case
-from tallystick.services.books.compliance.cases.customer_queries import load_customer_file
 from tallystick.services.books.compliance.cases.export import export_case
 from tallystick.services.books.compliance.cases.export_verification import verify_export
-from tallystick.services.books.compliance.cases.queries import load_case_file
-from tallystick.services.books.compliance.cases.views import CaseOutcome
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
-from tallystick.services.books.queries.customers import END_MS
-from tallystick.services.books.queries.payee_names import with_payee_names
+from tallystick.services.compliance.alerts import AlertSource, NewAlert, raise_alerts
+from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
+from tallystick.services.compliance.cases.customer_queries import load_customer_file
+from tallystick.services.compliance.cases.queries import load_case_file
+from tallystick.services.compliance.cases.views import CaseOutcome
+from tallystick.services.database.queries.customers import END_MS
+from tallystick.services.database.queries.payee_names import with_payee_names
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.monitoring.backtest import Backtest, replay_ledger
@@ -33,7 +33,7 @@ from tests.books.customer_day import run_customer_day
 from tests.books.hub_customers import BAKER, ERIKA, MAX, make_order, open_hub_bank
 from tests.books.ledgers import ALDER
 from tests.unit.network.iso20022.samples import agent_xml
-from tests.unit.services.books.queries.query_plans import find_full_scans
+from tests.unit.services.database.queries.query_plans import find_full_scans
 from tests.unit.services.fraud.bank import outcome_position
 
 STRUCTURING = "amount >= 800", "amount < 1000", "in_band_7d >= 3"

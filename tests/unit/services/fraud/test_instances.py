@@ -13,11 +13,9 @@ from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import Assessment
-from tallystick.services.books.compliance.alerts.store import AlertSource
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.database.store.fraud_tables import FILES, IN_FLIGHT
-from tallystick.services.db.connections import open_database
-from tallystick.services.db.leases import Lease, LeaseLost
+from tallystick.services.compliance.alerts import AlertSource
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.fraud import FILES, IN_FLIGHT
 from tallystick.services.fraud import service
 from tallystick.services.fraud.config import MonitoredBank
 from tallystick.services.fraud.health import FraudServiceStatus
@@ -28,6 +26,8 @@ from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, encode_state
 from tallystick.services.fraud.replay import replay_scores
 from tallystick.services.fraud.shared_files import LogConflict, SharedFiles, read_file, store_files
+from tallystick.services.sql.connections import open_database
+from tallystick.services.sql.leases import Lease, LeaseLost
 from tests.books.ledgers import ALDER, make_test_genesis
 from tests.unit.services.books.installation import Installation
 from tests.unit.services.fraud.bank import HIGH_SCORE, fraud_harness

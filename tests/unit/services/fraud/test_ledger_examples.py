@@ -8,7 +8,7 @@ from sqlalchemy import insert
 
 from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.transactions import Ruling
-from tallystick.services.books.database.store.fraud_tables import SUPERVISOR, VERDICTS
+from tallystick.services.database.tables.fraud import SUPERVISOR, VERDICTS
 from tallystick.services.fraud import ledger_examples
 from tallystick.services.fraud.ledger_examples import (
     CONFIRMED_FRAUD_PATTERN,

@@ -9,8 +9,8 @@ import pytest
 from typer.testing import CliRunner
 
 from tallystick.cli.fraud.commands import fraud_app
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.sql.connections import open_database
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, load_books
 from tests.unit.services.fraud.rule_files import build_rule_file

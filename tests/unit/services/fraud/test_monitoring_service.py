@@ -8,12 +8,12 @@ from sqlalchemy import delete, select
 
 from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.database.store.fraud_dispositions import (
+from tallystick.services.database.store.fraud_dispositions import (
     DispositionRecord,
     store_disposition,
 )
-from tallystick.services.books.database.store.fraud_tables import SCORED_RANGES
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.fraud import SCORED_RANGES
 from tallystick.services.fraud import service
 from tallystick.services.fraud.config import FraudConfig, MonitoredBank
 from tallystick.services.fraud.feature_settings import FeatureSettings

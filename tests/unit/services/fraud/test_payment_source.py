@@ -13,7 +13,7 @@ from tallystick.services.fraud.payment_record import ObservedPayment, PaymentRes
 from tallystick.services.fraud.payment_source import BEFORE_ALL, fetch_payments_after
 from tests.books.held_payment_scenario import HeldPaymentScenario, build_held_payment_scenario
 from tests.books.ledgers import CAP_MINOR, AccountHolder, FakeLedger
-from tests.unit.services.books.queries.conftest import RunQuery
+from tests.books.populated_books import RunQuery
 
 LOWER_LIMIT_MINOR = 500_00
 

@@ -7,7 +7,7 @@ from sqlalchemy import update
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NO_ACCOUNT, NewRole
 from tallystick.network.wire.transactions.controls import LimitSet
-from tallystick.services.books.compliance.screening.tables import LISTS
+from tallystick.services.database.tables.screening import LISTS
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.http import FraudHttpServer
 from tallystick.services.fraud.key_check import KeyCheck

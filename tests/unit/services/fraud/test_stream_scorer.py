@@ -12,8 +12,8 @@ from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions import NewAsset
-from tallystick.services.books.compliance.fraud_alerts.queries import read_last_health_report
-from tallystick.services.books.database.store.fraud_tables import NOTICES, SCORED_RANGES
+from tallystick.services.compliance.fraud_alerts.queries import read_last_health_report
+from tallystick.services.database.tables.fraud import NOTICES, SCORED_RANGES
 from tallystick.services.fraud import score_recorder, service, stream_scorer
 from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader
 from tallystick.services.fraud.models.half_space_trees import DIGEST

@@ -17,7 +17,6 @@ from prometheus_client import CollectorRegistry
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import Message, read
 from tallystick.network.iso20022.values import StatusReport
-from tallystick.services.db.connections import Database
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.delivery.responses import GatewayResponses
 from tallystick.services.iso.inquiries.responder import InquiryResults
@@ -32,6 +31,7 @@ from tallystick.services.iso.store import message_store
 from tallystick.services.iso.worker import CLAIM_MS, GatewayWorker, WorkerDependencies
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.sql.connections import Database
 from tests.books.migrated_schema import migrate_from_template
 from tests.unit.network.iso20022.samples import UETR, sample_document
 

@@ -8,14 +8,14 @@ from lxml import etree
 
 from tallystick.network.iso20022.camt_writer import STATEMENT
 from tallystick.network.iso20022.header_writer import RespondingBank
-from tallystick.services.books.database.time_zones import load_time_zone
+from tallystick.services.database.tables.gateway import NOTIFIED, OUTBOX
+from tallystick.services.database.time_zones import load_time_zone
 from tallystick.services.iso.delivery.outbox import Outbox
 from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.outbox import NotificationOutbox
-from tallystick.services.iso.store.tables import NOTIFIED, OUTBOX
 from tests.books.ledgers import AccountHolder
-from tests.unit.services.books.queries.conftest import PopulatedBooks
+from tests.books.populated_books import PopulatedBooks
 
 ZONE = load_time_zone("Europe/Zurich")
 WRITER = RespondingBank("BANKDEFF", None, None, None)

@@ -4,10 +4,10 @@ message one final response.
 
 import pytest
 
-from tallystick.services.db.connections import open_database
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.intake import inbox
 from tallystick.services.iso.store import message_store, outbox_store
+from tallystick.services.sql.connections import open_database
 from tests.unit.services.iso.harness import Killed, make_uetrs, payment_xml, running_gateway
 
 STEPS = ("add_messages", "release_file", "add_entries", "delete_entries")

@@ -14,7 +14,7 @@ import pytest
 
 from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.iso import scheduler, worker
 from tallystick.services.iso.delivery import atomic_folder
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
@@ -28,7 +28,7 @@ from tallystick.services.iso.reports.legacy_output import take_over_output
 from tallystick.services.iso.store import message_store, outbox_store
 from tallystick.services.iso.store.message_numbers import get_row_number
 from tallystick.services.iso.store.stored_messages import decrypt_messages
-from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
+from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.iso.harness import SETTLED, make_uetrs, payment_xml, running_gateway
 

@@ -9,9 +9,8 @@ import pytest
 from tallystick.network.iso20022.camt_writer import STATEMENT
 from tallystick.network.proofs.receipts import OUTCOME
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.iso.delivery.message_proofs import prove
 from tallystick.services.iso.payment.payment_lookup import (
     find_outcome_for_used_id,
@@ -20,6 +19,7 @@ from tallystick.services.iso.payment.payment_lookup import (
 from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.iso.reports.report_requests import KINDS
+from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, FakeLedger, load_books
 from tests.books.shards import make_sharded_network_file, shared_mixed_scenario
 from tests.unit.services.iso.delivery.conftest import fake_ledger

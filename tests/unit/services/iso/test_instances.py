@@ -13,7 +13,6 @@ import pytest
 
 from localnet.waiting import TIMEOUT_S
 from tallystick.common.errors import OperationalError
-from tallystick.services.db.connections import open_database
 from tallystick.services.iso import monitor, worker
 from tallystick.services.iso.delivery.atomic_folder import AtomicFolder
 from tallystick.services.iso.delivery.outbox import FOLDER_CLAIM_MS
@@ -23,6 +22,7 @@ from tallystick.services.iso.messages.customer_limits import CustomerLimit
 from tallystick.services.iso.messages.payment_status import gateway_rejection_status
 from tallystick.services.iso.store import message_store, outbox_store, store_ownership
 from tallystick.services.iso.store.stored_messages import encrypt_messages
+from tallystick.services.sql.connections import open_database
 from tallystick.wallet.transport.endpoints import Silent
 from tests.books.hub_customers import ERIKA, make_order, open_hub_bank
 from tests.unit.network.iso20022.samples import UETR, sample_document

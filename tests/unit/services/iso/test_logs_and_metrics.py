@@ -6,10 +6,10 @@ import re
 import pytest
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.db.connections import open_database
 from tallystick.services.iso import worker
 from tallystick.services.iso.intake import inbox
 from tallystick.services.iso.messages.payment_status import HELD, Verdict
+from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import IBAN
 from tests.unit.services.iso.harness import SETTLED, make_uetrs, payment_xml, running_gateway
 

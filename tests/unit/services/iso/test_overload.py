@@ -9,10 +9,10 @@ import pytest
 from localnet.waiting import TIMEOUT_S
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.db.connections import open_database
 from tallystick.services.iso import scheduler, worker
 from tallystick.services.iso.messages.payment_status import PENDING, Verdict
 from tallystick.services.iso.store import message_store
+from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.iso.harness import (
     SETTLED,

@@ -7,9 +7,9 @@ import pytest
 from aiohttp.test_utils import make_mocked_request
 from aiohttp.web import Application
 
-from tallystick.services.db.connections import open_database
-from tallystick.services.db.errors import Unreachable
 from tallystick.services.iso import api, worker
+from tallystick.services.sql.connections import open_database
+from tallystick.services.sql.errors import Unreachable
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 DETAIL = "the connection to db.bank.example was refused"

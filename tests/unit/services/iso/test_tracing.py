@@ -7,7 +7,7 @@ from sqlalchemy import select
 
 from tallystick.common import tracing
 from tallystick.common.clock import unix_ms
-from tallystick.services.books.database.store import payment_traces
+from tallystick.services.database.store import payment_traces
 from tallystick.services.iso.interbank.trace_header import ITEMS_PER_LINE
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
 from tests.traces import HUB_SPAN_ID, TRACE_ID, TRACEPARENT, trace_this_process

@@ -21,7 +21,7 @@ from tallystick.services.personal_data.payee_entry import build_payee, parse_pay
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.services.personal_data.tables import STORE
-from tests.unit.services.books.conftest import database
+from tests.unit.services.conftest import database
 
 __all__ = ["database"]
 

@@ -11,8 +11,7 @@ import pytest
 from sqlalchemy import delete
 
 from tallystick.common.errors import InvariantError, OperationalError
-from tallystick.services.books.database.store.migration_runner import migrate
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.migration_runner import migrate
 from tallystick.services.personal_data.identifiers import (
     account_number_identifier,
     iban_identifier,
@@ -29,6 +28,7 @@ from tallystick.services.personal_data.tables import (
     unlink_records,
 )
 from tallystick.services.personal_data.vault import KEY_CACHE_S, SubjectErased, Vault
+from tallystick.services.sql.connections import open_database
 from tests.books.keys import create_vault
 
 ERIKA_NAME = name_identifier("Erika Mustermann")

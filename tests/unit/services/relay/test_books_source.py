@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.network_check import WrongNetwork
-from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.db.connections import Database, open_database
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.network_check import WrongNetwork
 from tallystick.services.relay.event_reader import BooksSource, EventFilter
+from tallystick.services.sql.connections import Database, open_database
 from tests.books.ledgers import build_everyday_scenario, load_books, make_test_genesis
 
 ALL_EVENTS = EventFilter(None, for_bank=True)

@@ -6,14 +6,14 @@ import msgspec
 import pytest
 
 from tallystick.services.books.api.serializers import serialize_history_entry
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.visibility import AML_REJECTION_REASONS, Viewer
-from tallystick.services.books.queries.filters import PaymentQuery as Question
-from tallystick.services.books.queries.payments import list_entries
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.filters import PaymentQuery as Question
+from tallystick.services.database.queries.payments import list_entries
+from tallystick.services.database.visibility import AML_REJECTION_REASONS, Viewer
 from tallystick.services.relay.cloud_events import Event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_random_ledger
-from tests.unit.services.books.queries.conftest import RunQuery
+from tests.books.populated_books import RunQuery
 
 ALL_EVENTS = EventFilter(participant=None, for_bank=True)
 SUPERVISOR = Viewer("supervisor", everything=True)

@@ -3,8 +3,8 @@
 import aiohttp
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.view_models import AsOf
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.view_models import AsOf
 from tallystick.services.relay.health import RelayHttpServer
 from tallystick.services.relay.publisher import RelayStatus
 from tallystick.testing import free_base_port

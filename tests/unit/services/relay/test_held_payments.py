@@ -3,10 +3,10 @@ settlement to the payee's.
 """
 
 from tallystick.services.books.api.events import read_events_after as streamed
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.db.connections import Database
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
+from tallystick.services.sql.connections import Database
 from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH, load_books
 

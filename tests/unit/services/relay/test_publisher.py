@@ -13,16 +13,16 @@ import pytest
 
 from localnet.waiting import wait_until_async
 from tallystick.common.errors import OperationalError
-from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
-from tallystick.services.books.database.view_models import AsOf
-from tallystick.services.db.connections import open_database
-from tallystick.services.db.leases import Lease
+from tallystick.services.database.cursor import INDEX_MAX, LedgerPosition
+from tallystick.services.database.view_models import AsOf
 from tallystick.services.relay.checkpoint import Position, RelayIdentity, TopicState
 from tallystick.services.relay.cloud_events import Entry, Event, Message
 from tallystick.services.relay.errors import KafkaUnavailable, RelayMisconfigured, RelayReplaced
 from tallystick.services.relay.event_reader import EventBatch
 from tallystick.services.relay.publisher import Relay
 from tallystick.services.relay.service import run_with_standbys
+from tallystick.services.sql.connections import open_database
+from tallystick.services.sql.leases import Lease
 
 IDENTITY = RelayIdentity("entries", "ab" * 32, None, "customers", "first")
 BLOCKS = 40

@@ -7,7 +7,7 @@ from typer.testing import CliRunner
 
 from tallystick.cli.hits import commands as hits
 from tallystick.cli.wallet_support.wallet_factory import WalletOptions
-from tallystick.services.books.compliance.alerts.store import (
+from tallystick.services.compliance.alerts import (
     AlertDetails,
     AlertSource,
     NewAlert,

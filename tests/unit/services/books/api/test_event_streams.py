@@ -15,7 +15,7 @@ from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.json_format import receipt_from_document
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.services.books.api import block_waiters, bounds, event_streams
-from tallystick.services.db.connections import SqliteDatabase
+from tallystick.services.sql.connections import SqliteDatabase
 from tests.books.event_stream_client import EventStreamClient
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger

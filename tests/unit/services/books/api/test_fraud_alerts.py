@@ -7,8 +7,9 @@ import json
 import pytest
 
 from tallystick.services.books.api.struct_models import derive_model
-from tallystick.services.books.compliance.fraud_alerts import documents, views
-from tallystick.services.books.database.store.fraud_tables import DriftedFeature
+from tallystick.services.books.compliance.fraud_alerts import documents
+from tallystick.services.compliance.fraud_alerts import views
+from tallystick.services.database.tables.fraud import DriftedFeature
 from tests.books.fraud_alert_scenario import MODEL, NEW_PAYEES, build_fraud_alert_scenario
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tallystick.services.books.database.store.backup_status import write_backup_status
+from tallystick.services.database.store.backup_status import write_backup_status
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH, EverydayScenario, build_everyday_scenario
 

@@ -7,7 +7,7 @@ import json
 import pytest
 from sqlalchemy import insert
 
-from tallystick.services.iso.store.tables import GATEWAY
+from tallystick.services.database.tables.gateway import GATEWAY
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import build_everyday_scenario
 

@@ -9,11 +9,11 @@ import pytest
 
 from tallystick.cli.account.history import _format_pending_event
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.pending_events import EVENT_KINDS
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.events import LedgerEvents
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.pending_events import EVENT_KINDS
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.relay.cloud_events import common_headers, encode_event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.wallet.blocking import BlockingWallet

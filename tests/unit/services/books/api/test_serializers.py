@@ -8,10 +8,10 @@ from tallystick.services.books.api.serializers import (
     serialize_history_entry,
     serialize_payment,
 )
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.filters import PaymentQuery
-from tallystick.services.books.queries.payments import list_entries, list_payments
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.queries.filters import PaymentQuery
+from tallystick.services.database.queries.payments import list_entries, list_payments
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import build_everyday_scenario, load_books
 
 

@@ -13,12 +13,12 @@ from tallystick.services.books.api import documents
 from tallystick.services.books.api.events import StreamSubscription, encode_event_page
 from tallystick.services.books.api.struct_models import derive_model
 from tallystick.services.books.compliance.controls import documents as control_documents
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.pending import routes as pending
-from tallystick.services.books.queries.pending_events import EVENT_KINDS
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.pending_events import EVENT_KINDS
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL

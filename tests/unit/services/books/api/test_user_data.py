@@ -11,8 +11,8 @@ import trustme
 from aiohttp import web
 
 from localnet.waiting import TIMEOUT_S
-from tallystick.services.books.database.cursor import parse_position
 from tallystick.services.books.webhooks import delivery, subscriptions
+from tallystick.services.database.cursor import parse_position
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import build_everyday_scenario
 

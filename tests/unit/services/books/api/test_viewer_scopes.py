@@ -5,7 +5,7 @@ import pytest
 from tallystick.network.wire.ids import AccountId, ParticipantId
 from tallystick.server.auth.tokens import Principal, Scope
 from tallystick.services.books.api.dependencies import build_viewer
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.database.visibility import Viewer
 
 APP = AccountId(b"\xab" * 20)
 

@@ -2,10 +2,10 @@
 
 from typing import Any
 
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
+from tallystick.services.database.blocks.digest_cache import DigestCache
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.visibility import Viewer
 
 EVERYTHING = Viewer("supervisor", everything=True)
 

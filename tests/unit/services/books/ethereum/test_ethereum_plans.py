@@ -3,13 +3,13 @@
 import pytest
 
 from tallystick.network.ethereum.ledger_port import LogQuery
-from tallystick.services.books.database.read_snapshot import ReadSnapshot
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.digest_cache import DigestCache
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import Database
 from tests.books.ledgers import ALDER, load_books
-from tests.unit.services.books.queries.query_plans import SCENARIO, find_full_scans
+from tests.unit.services.database.queries.query_plans import SCENARIO, find_full_scans
 
 BLOCK = SCENARIO.fake_ledger.blocks[-3]
 ALICE = SCENARIO.alice.account

@@ -5,12 +5,12 @@ import pytest
 from tallystick.network.ethereum.errors import RpcError
 from tallystick.network.ethereum.ledger_port import LOGS_MAX, LogQuery
 from tallystick.network.proofs.receipts import OUTCOME, Outcome
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum import ledger_reads as module
-from tallystick.services.books.index.projection.address_index import derive_address
 from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.db.connections import Database
+from tallystick.services.database.generations.address_index import derive_address
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.verification.response_checks import Checker
 from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import (

@@ -11,12 +11,12 @@ from tallystick.network.ethereum.json_objects import ZERO_ADDRESS
 from tallystick.network.ethereum.ledger_port import LogQuery
 from tallystick.network.ethereum.methods import MethodDispatcher
 from tallystick.network.proofs.receipts import OUTCOME
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum import ledger_reads
-from tallystick.services.books.ethereum.digest_cache import DigestCache
 from tallystick.services.books.ethereum.ledger_reads import LedgerReads
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.digest_cache import DigestCache
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import Database
 from tallystick.wallet.errors import Untrusted
 from tallystick.wallet.verification.response_checks import Checker
 from tallystick.wallet.web3.verified_reads import VerifiedReads

@@ -13,9 +13,9 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import NewAsset, NewLimit
 from tallystick.server.http.https_server import ApiServer
 from tallystick.services.books.app.web3_server import make_app
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum import bounds
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
+from tallystick.services.database.visibility import Viewer
 from tests.books.harness import BooksHarness
 from tests.books.ledgers import (
     ALDER,

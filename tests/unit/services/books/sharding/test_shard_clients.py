@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from tallystick.deploy.doctor.books_shards import diagnose_shards
 from tallystick.deploy.doctor.findings import Verdict
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.config import load_config
+from tallystick.services.runtime.books_config import load_config
 from tallystick.wallet.client import Wallet
 from tallystick.wallet.core.outcomes import Settled
 from tallystick.wallet.errors import Archived, BadFile, NotAccepted, Unreachable

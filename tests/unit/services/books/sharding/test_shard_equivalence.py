@@ -29,13 +29,13 @@ from tallystick.server.http.route import Route
 from tallystick.services.books.api.events import read_events_after
 from tallystick.services.books.app.pages import PAGES
 from tallystick.services.books.app.routes import ROUTES
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.network_check import WrongShard
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.statements.historical_proofs.jobs import NOT_ON_FEED_MESSAGE
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.network_check import WrongShard
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.payment_record import (
     NO_LIMIT,
     UNSPECIFIED,

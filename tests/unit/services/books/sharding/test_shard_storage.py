@@ -14,16 +14,8 @@ from tallystick.network.proofs.merkle import Tree
 from tallystick.network.proofs.pruned_tree import PrunedTree, gap_roots
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.hashing import leaf_hashes
-from tallystick.services.books.database.cursor import decode_position
-from tallystick.services.books.database.read_snapshot import Books, ReadSnapshot
-from tallystick.services.books.database.shard import record_or_check_shard
-from tallystick.services.books.database.store.migration_runner import migrate
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.index import rebuild
-from tallystick.services.books.index.block_store.block_ranges import load_full_range, store_ranges
-from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
 from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.people import erasure
 from tallystick.services.books.people.personal_records import find_received_payments
 from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
@@ -34,7 +26,15 @@ from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.reconciliation import BalanceReconciler
 from tallystick.services.books.sync.resharding import rebuild_for_shard
-from tallystick.services.db.connections import Database, open_database
+from tallystick.services.database.blocks.block_ranges import load_full_range, store_ranges
+from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.cursor import decode_position
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.migration_runner import migrate
+from tallystick.services.database.read_snapshot import Books, ReadSnapshot
+from tallystick.services.database.shard import record_or_check_shard
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import Database, open_database
 from tests.books.block_ranges import build_range_response, iter_encoded_ranges
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.shards import shared_mixed_scenario

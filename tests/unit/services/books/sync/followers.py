@@ -12,14 +12,14 @@ from sqlalchemy import Connection, select
 from localnet.waiting import wait_until_async
 from tallystick.network.proofs.block_range import BlockRangeResponse
 from tallystick.node.core.replica import Replica
-from tallystick.services.books.database.permanent_tables import GENERATIONS
-from tallystick.services.books.database.tables import define_generation_tables
-from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
-from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.node_selection import NodeSelector
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.block_ranges import load_blocks_from
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.sql.connections import Database
 from tests.books.block_ranges import build_range_response
 from tests.books.ledgers import FakeLedger
 from tests.unit.node.core.epoch_network import EpochNetwork, settle_transaction

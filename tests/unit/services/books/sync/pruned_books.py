@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.node_history import NodeHistory
 from tallystick.services.books.sync.node_selection import NodeSelector
+from tallystick.services.database.blocks.block_ranges import store_ranges
 from tests.books.base_states import PrunedNetwork, record_scenario
 from tests.books.page_client import PagesHarness
 

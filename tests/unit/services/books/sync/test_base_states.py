@@ -30,25 +30,23 @@ from tallystick.services.books.app import gap_commands
 from tallystick.services.books.app.pages import PAGES
 from tallystick.services.books.backup.creation import create_backup
 from tallystick.services.books.backup.stores import open_backup_store
-from tallystick.services.books.config import BooksConfig
-from tallystick.services.books.database.cache.local_cache import QueryCache
-from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
-from tallystick.services.books.database.read_snapshot import Books
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.ethereum.rpc_handler import RpcHandler
 from tallystick.services.books.index import rebuild
-from tallystick.services.books.index.projection.decoded_transactions import decode_with_outcomes
 from tallystick.services.books.index.rebuild import rebuild_tables
 from tallystick.services.books.payments.approvals.batches import (
     FileOptions,
     NewLine,
     _check_against_history,
 )
-from tallystick.services.books.payments.approvals.queries import ApprovalState, build_views
 from tallystick.services.books.payments.requests.queries import list_request_payments
 from tallystick.services.books.sync.exported_blocks import ExportedBlocks
 from tallystick.services.books.sync.node_client import NodeRequestError
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.blocks.decoded_transactions import decode_with_outcomes
+from tallystick.services.database.cache.local_cache import QueryCache
+from tallystick.services.database.cursor import INDEX_MAX, LedgerPosition
+from tallystick.services.database.queries.approvals import ApprovalState, build_views
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.payment_source import fetch_payments_after
 from tallystick.services.fraud.score_recorder import (
     RecordedScoresLost,
@@ -62,6 +60,8 @@ from tallystick.services.iso.payment.payment_lookup import describe_gap, find_ou
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.notifications import Notifier
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
+from tallystick.services.runtime.books_config import BooksConfig
+from tallystick.services.sql.connections import open_database
 from tallystick.wallet.submission.used_ids import NoOutcome, Word
 from tests.books.base_states import PrunedNetwork, record_scenario
 from tests.books.keys import create_vault

@@ -11,16 +11,16 @@ from tallystick.network.proofs.block_range import BLOCK_RUN, BlockRangeResponse
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.sync import block_ranges
-from tallystick.services.books.database.permanent_tables import RECORDS
-from tallystick.services.books.index.block_store.block_ranges import load_blocks_from
-from tallystick.services.books.index.projection.table_generations import initialize_books
 from tallystick.services.books.sync import node_selection
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.block_follower import BlockFollower
 from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.node_selection import NodeSelector
 from tallystick.services.books.sync.progress import read_follower_progress
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.block_ranges import load_blocks_from
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.database.tables.permanent import RECORDS
+from tallystick.services.sql.connections import Database
 from tests.books.ledgers import ALDER, FakeLedger, build_random_ledger, make_test_genesis
 from tests.unit.services.books.sync.followers import (
     HonestNode,

@@ -25,16 +25,16 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.genesis import account_id
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.node.core.sync import feed_builder
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.permanent_tables import FEED_EVIDENCE, GENERATIONS, INCOMING
-from tallystick.services.books.database.tables import define_generation_tables
-from tallystick.services.books.index.block_store.block_ranges import load_stored_range
-from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.index.incoming_findings import find_findings_complete_height
 from tallystick.services.books.index.rebuild import rebuild_tables
 from tallystick.services.books.statements.historical_proofs.jobs import add_proof_job
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.range_source import FullBlockSource
+from tallystick.services.database.blocks.block_ranges import load_stored_range
+from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.incoming_findings import find_findings_complete_height
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import FEED_EVIDENCE, GENERATIONS, INCOMING
 from tests.books.feeds import KEYS, FeedNetwork, iter_pages
 from tests.books.held_payment_scenario import build_held_payment_scenario
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, AccountHolder, FakeLedger, load_books

@@ -9,11 +9,11 @@ from sqlalchemy import Connection, select
 from tallystick.network.proofs.state_records import ProvenRecord
 from tallystick.network.proofs.verifier import ACCOUNT_KEY_PREFIX
 from tallystick.node.core.sync.ledger_reader import LedgerReader
-from tallystick.services.books.database.permanent_tables import ACCOUNT_PROOFS
 from tallystick.services.books.index.account_proofs import PROOF_INTERVAL_MS, enable_proofs
 from tallystick.services.books.sync.node_client import NodeRequestError
 from tallystick.services.books.sync.proof_collector import ProofCollector
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.permanent import ACCOUNT_PROOFS
+from tallystick.services.sql.connections import Database
 from tests.books.ledgers import build_everyday_scenario, load_books
 
 

@@ -6,12 +6,12 @@ from dataclasses import dataclass, field
 
 from sqlalchemy import Connection, select, update
 
-from tallystick.services.books.database.permanent_tables import ALARMS
-from tallystick.services.books.database.tables import define_generation_tables
 from tallystick.services.books.sync.alerts import BooksAlertKind, list_open_alerts_of_kind
 from tallystick.services.books.sync.node_client import ProvenBalances
 from tallystick.services.books.sync.reconciliation import ACCOUNTS_PER_ROUND, BalanceReconciler
-from tallystick.services.db.connections import Database
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import ALARMS
+from tallystick.services.sql.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger, build_everyday_scenario, load_books
 
 

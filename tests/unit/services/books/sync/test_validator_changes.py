@@ -7,17 +7,17 @@ from sqlalchemy import Connection
 from tallystick.network.proofs.block_range import BLOCK_RUN
 from tallystick.network.proofs.verifier import Verifier
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.index.block_store.block_ranges import (
+from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
+from tallystick.services.database.blocks.block_ranges import (
     load_blocks_from,
     load_validator_set_changes,
     store_ranges,
 )
-from tallystick.services.books.index.block_store.receipts import ReceiptBuilder
-from tallystick.services.books.index.certified_block import VerifiedRange
-from tallystick.services.books.index.projection.table_generations import initialize_books
-from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.db.connections import Database
+from tallystick.services.database.blocks.certified_block import VerifiedRange
+from tallystick.services.database.blocks.receipts import ReceiptBuilder
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.generations.table_generations import initialize_books
+from tallystick.services.sql.connections import Database
 from tests.books.block_ranges import iter_encoded_ranges
 from tests.unit.services.books.sync.followers import replica_with_two_changes
 

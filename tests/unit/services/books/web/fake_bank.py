@@ -15,9 +15,9 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import reason_from_number
 from tallystick.network.wire.transactions import Appoint, Attest, Subject
 from tallystick.network.wire.transactions.controls import Assessment, RestrictionFlag
-from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.controls.node_limits import AccountUsage, RowUsage
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
     ListMatch,
     ScreenedParty,

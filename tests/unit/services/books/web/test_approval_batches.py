@@ -12,11 +12,11 @@ import pytest
 
 from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.wire.transactions import Transfer
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.payments.approvals import batch_routes
 from tallystick.services.books.payments.approvals.expiry import record_expiries
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import APPROVAL_SIDE, Webhook
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.tx_builder import build_envelope
 from tests.books.approvers import ANNA, BEN, CLARA, ApprovingBank, key_signer
 from tests.books.ledgers import ALDER, BIRCH

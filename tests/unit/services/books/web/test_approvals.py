@@ -16,9 +16,10 @@ from sqlalchemy import select
 from tallystick.network.wire.bounds import TIME_MS_MAX
 from tallystick.network.wire.transactions import ReplaceSeed, Transfer
 from tallystick.network.wire.transactions.codec import decode
-from tallystick.services.books.compliance.restores.reopening import reopen_decisions
-from tallystick.services.books.database.store.tables import APPROVALS
-from tallystick.services.books.payments.approvals import actions, queries
+from tallystick.services.books.payments.approvals import actions
+from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.database.queries import approvals as queries
+from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.wallet.core.account_limits import AssetLimit, Bound, RuleUsage
 from tallystick.wallet.core.tx_builder import build_envelope
 from tallystick.wallet.reads.limit_check import LimitCheck

@@ -12,20 +12,20 @@ from tallystick.network.wire.transactions import NO_ACCOUNT, Attest, NewRole, Re
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import Assessment, LimitSet, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import ResolveAction
-from tallystick.services.books.compliance.cases.filing import file_alerts
 from tallystick.services.books.compliance.controls.pages import USAGE
-from tallystick.services.books.compliance.controls.past_assessments import PastAssessments
-from tallystick.services.books.compliance.holds.queries import query_held_payments
-from tallystick.services.books.compliance.restrictions import list_active_restrictions
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.holds import query_held_payments
+from tallystick.services.compliance.limits.past_assessments import PastAssessments
+from tallystick.services.compliance.restrictions import list_active_restrictions
+from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
     ListMatch,
     ScreenedParty,
 )
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.account_history import read_balances
-from tallystick.services.books.queries.payments import get_payment
-from tallystick.services.books.queries.versions import ControlQuery
+from tallystick.services.database.queries.account_history import read_balances
+from tallystick.services.database.queries.payments import get_payment
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.ledgers import ALDER, CENTRAL, load_books
 from tests.books.page_client import PagesHarness

@@ -6,8 +6,8 @@ import pytest
 
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.books.compliance import blocked_payments
-from tallystick.services.books.database.visibility import AML_REJECTION_REASONS
-from tallystick.services.books.queries import index_scan
+from tallystick.services.database.queries import index_scan
+from tallystick.services.database.visibility import AML_REJECTION_REASONS
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, CEDAR, AccountHolder, FakeLedger
 from tests.books.page_client import PageClient, PageResponse, PagesHarness
 

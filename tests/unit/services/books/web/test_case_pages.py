@@ -14,13 +14,13 @@ from tallystick.cli.cases.commands import cases_app
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.genesis import genesis_to_json
 from tallystick.services.books.api.struct_models import derive_model
-from tallystick.services.books.compliance.alerts.store import raise_alerts
 from tallystick.services.books.compliance.cases import documents as case_documents
 from tallystick.services.books.compliance.cases import sheets as case_sheets
 from tallystick.services.books.compliance.cases.export_verification import (
     read_export,
     verify_export,
 )
+from tallystick.services.compliance.alerts import raise_alerts
 from tests.books.ledgers import ALDER, BIRCH
 from tests.books.mule_scenario import LISTED_NAME, THRESHOLD, build_mule_scenario
 from tests.books.page_client import PageClient, PagesHarness

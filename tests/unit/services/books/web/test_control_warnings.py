@@ -28,7 +28,7 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.queues import BusinessDay, ExtendDay, date_to_number
-from tallystick.services.books.queries.control_warnings import list_control_warnings
+from tallystick.services.database.queries.control_warnings import list_control_warnings
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, CENTRAL, load_books
 from tests.books.member_banks import key_fields, start_bank_scenario
 from tests.books.page_client import PagesHarness

@@ -8,19 +8,19 @@ import msgspec
 import pytest
 
 from tallystick.cli.operator_support.record_kinds import KINDS
-from tallystick.services.books.compliance.cases import customer_queries as queries
 from tallystick.services.books.compliance.cases import pages as case_pages
-from tallystick.services.books.compliance.cases.customer_freezes import find_frozen_payments
 from tallystick.services.books.compliance.cases.export import export_case
 from tallystick.services.books.compliance.cases.export_verification import verify_export
-from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
-from tallystick.services.books.compliance.screening.signed_log import SignatureRequired
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
-from tallystick.services.books.queries import customers
-from tallystick.services.books.queries.pending_events import PAYMENTS_ONLY
 from tallystick.services.books.webhooks.events import LedgerEvents
+from tallystick.services.compliance.cases import customer_queries as queries
+from tallystick.services.compliance.cases.customer_freezes import find_frozen_payments
+from tallystick.services.compliance.screening.hits import set_dual_approval_to_clear
+from tallystick.services.compliance.screening.signed_log import SignatureRequired
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries import customers
+from tallystick.services.database.queries.pending_events import PAYMENTS_ONLY
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.relay.cloud_events import encode_event
 from tallystick.services.relay.event_reader import EventFilter, read_events_after
 from tallystick.wallet.history.entries import LineAnswer, line_to_entry

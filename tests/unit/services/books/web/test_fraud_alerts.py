@@ -16,8 +16,8 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions import NewLimit
 from tallystick.services.books.compliance.fraud_alerts import pages as fraud_alerts
-from tallystick.services.books.database.store.fraud_dispositions import list_dispositions
-from tallystick.services.books.database.store.fraud_tables import NOTICES, DriftedFeature, Reason
+from tallystick.services.database.store.fraud_dispositions import list_dispositions
+from tallystick.services.database.tables.fraud import NOTICES, DriftedFeature, Reason
 from tallystick.wallet.core.outcomes import Rejected, Settled
 from tallystick.wallet.errors import OutcomeUnknown
 from tests.books.fraud_alert_scenario import MANY_PAYERS, NEW_PAYEES, build_fraud_alert_scenario

@@ -10,9 +10,9 @@ from sqlalchemy import select
 
 from tallystick.hub.builders import build_iban
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.books.compliance.cases.customer_freezes import freeze_customer
-from tallystick.services.books.compliance.cases.freezes import FREEZE_FLAGS
-from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.compliance.cases.customer_freezes import freeze_customer
+from tallystick.services.compliance.cases.freezes import FREEZE_FLAGS
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
 from tallystick.services.iso.payment.freeze_watch import FreezeWatch
 from tallystick.services.iso.store import interbank_store

@@ -9,14 +9,13 @@ from tallystick.hub.builders import build_iban
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Restrict
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.compliance.cases.customer_freezes import (
+from tallystick.services.compliance.cases.customer_freezes import (
     find_frozen_payments,
     freeze_customer,
 )
-from tallystick.services.books.compliance.cases.customer_queries import CustomerFile
-from tallystick.services.books.compliance.screening.hits import FROZEN_CUSTOMER
-from tallystick.services.books.database.store.customer_payments import load_hub_customers
-from tallystick.services.db.connections import _IS_PRIMARY_REQUIRED
+from tallystick.services.compliance.cases.customer_queries import CustomerFile
+from tallystick.services.compliance.screening.hits import FROZEN_CUSTOMER
+from tallystick.services.database.store.customer_payments import load_hub_customers
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen, read_payment_parties
 from tallystick.services.iso.payment.customer_check import CustomerCheck
 from tallystick.services.iso.payment.customer_restrictions import CustomerRestrictions
@@ -24,6 +23,7 @@ from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.screening.named_parties import extract_parties
 from tallystick.services.personal_data.identifiers import iter_same_accounts
+from tallystick.services.sql.connections import _IS_PRIMARY_REQUIRED
 from tests.books.hub_customers import BAKER, ERIKA, MAX, OWN_AGENT, make_order, serve_hub_bank
 from tests.books.ledgers import ALDER
 from tests.books.page_client import PageClient

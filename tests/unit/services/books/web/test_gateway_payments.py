@@ -16,19 +16,19 @@ from tallystick.network.proofs.payment_refs import is_marker
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.services.books.api import documents
 from tallystick.services.books.api.struct_models import derive_model
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.history import search
 from tallystick.services.books.people.erasure import erase_subject
-from tallystick.services.books.queries import index_scan
-from tallystick.services.books.queries.bank_totals import count_rejections
-from tallystick.services.books.queries.statements import fetch_statement_totals
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries import index_scan
+from tallystick.services.database.queries.bank_totals import count_rejections
+from tallystick.services.database.queries.statements import fetch_statement_totals
+from tallystick.services.database.tables.gateway import MESSAGES, SearchTokens
+from tallystick.services.database.tables.interbank import PASSED
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.payment_source import fetch_payments_after
 from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_index import MessageIndexer, has_stale_tokens
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
-from tallystick.services.iso.store.tables import MESSAGES, SearchTokens
 from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.record_kinds import DataSubject

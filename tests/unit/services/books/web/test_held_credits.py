@@ -12,17 +12,17 @@ from tallystick.services.books.backup.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
 )
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.compliance.cases.stopped_payment_queries import describe_screening
-from tallystick.services.books.compliance.restores.reopening import reopen_decisions
-from tallystick.services.books.compliance.screening.hits import set_dual_approval_to_clear
-from tallystick.services.books.compliance.screening.records import SCREENING_RECORDS
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.cases.stopped_payment_queries import describe_screening
+from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.compliance.screening.hits import set_dual_approval_to_clear
+from tallystick.services.compliance.screening.records import SCREENING_RECORDS
+from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
 )
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.payment_record import ObservedPayment, PaymentResult
 from tallystick.services.fraud.screening.incoming_payments import screen_credited_accounts
 from tallystick.services.iso.delivery import atomic_folder

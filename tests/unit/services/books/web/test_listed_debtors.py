@@ -5,11 +5,11 @@ from unittest.mock import AsyncMock
 
 from sqlalchemy import update
 
+from tallystick.services.database.tables.gateway import MESSAGES, State
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.payment_processor import PaymentProcessor
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import MESSAGES, State
 from tests.books.receiving_bank import WRITER, open_receiving_bank
 from tests.unit.network.iso20022.samples import UETR, parse_single_message
 from tests.unit.services.iso.instant_samples import build_instant

@@ -7,7 +7,7 @@ import re
 import pytest
 from sqlalchemy import insert
 
-from tallystick.services.iso.store.tables import GATEWAY
+from tallystick.services.database.tables.gateway import GATEWAY
 from tests.books.ledgers import build_everyday_scenario
 from tests.books.page_client import PageClient, PagesHarness
 

@@ -7,9 +7,9 @@ from urllib.parse import quote
 import pytest
 
 from tallystick.network.proofs.payment_details import to_payment_id
-from tallystick.services.books.database.store import payment_references
 from tallystick.services.books.history import search as search_page
 from tallystick.services.books.web.formatting import abbreviate_id
+from tallystick.services.database.store import payment_references
 from tallystick.wallet.core.retry_ids import iter_retry_ids
 from tests.books.ledgers import ALDER, BIRCH, CAP_MINOR, FakeLedger
 from tests.books.page_client import PageClient, PagesHarness

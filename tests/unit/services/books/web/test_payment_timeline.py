@@ -9,21 +9,21 @@ from sqlalchemy import update
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.transactions import Ruling
 from tallystick.network.wire.transactions.controls import RestrictionFlag
-from tallystick.services.books.compliance.cases.filing import file_alerts
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.books.people.erasure import erase_subject
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
     ListMatch,
     ScreenedParty,
 )
-from tallystick.services.books.compliance.screening.tables import STOPPED
-from tallystick.services.books.database.cache.local_cache import QueryCache
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.history.timeline import Step, load_timeline
-from tallystick.services.books.people.erasure import erase_subject
+from tallystick.services.database.cache.local_cache import QueryCache
+from tallystick.services.database.tables.screening import STOPPED
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tallystick.services.iso.store.interbank_records import PASSED_RECORDS
 from tallystick.services.iso.store.interbank_store import State
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
+from tallystick.services.payment_timeline import Step, load_timeline
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.dialects import DATABASES
 from tests.books.gateway_bank import open_gateway_bank
@@ -133,7 +133,7 @@ def test_other_transactions_have_their_own_views(day):
 
 def test_timeline_orders_delivery_and_approval_by_time(day, monkeypatch):
     steps = [Step("queued", 1, "Approval requested"), Step("approved", 2**42, "Approved")]
-    target = "tallystick.services.books.history.timeline._iter_approval_steps"
+    target = "tallystick.services.payment_timeline._iter_approval_steps"
     monkeypatch.setattr(target, lambda _: iter(steps))
     assert read_timeline(day.staff.open(day.released.path))[1:4] == [
         "Approval requested",

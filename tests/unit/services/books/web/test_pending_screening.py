@@ -14,23 +14,23 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Attest, Restrict, Subject
 from tallystick.network.wire.transactions.controls import Assessment, RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption
-from tallystick.services.books.compliance.cases.customer_freezes import freeze_customer
-from tallystick.services.books.compliance.restores.reopening import reopen_decisions
-from tallystick.services.books.compliance.screening import requests
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
-from tallystick.services.books.compliance.screening.records import _list_retention_records
-from tallystick.services.books.compliance.screening.stopped_payments import find_ordered_returns
-from tallystick.services.books.compliance.screening.tables import BLOCKED, REQUESTS
-from tallystick.services.books.database.store.customer_payments import (
+from tallystick.services.compliance.cases.customer_freezes import freeze_customer
+from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.compliance.screening import requests
+from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.lists import mark_lists_for_reimport
+from tallystick.services.compliance.screening.records import _list_retention_records
+from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
+from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     add_customer_payments,
 )
+from tallystick.services.database.tables.gateway import GATEWAY
+from tallystick.services.database.tables.screening import BLOCKED, REQUESTS
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.decision import ScreeningResult
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.store.stored_messages import split_subject_ids
-from tallystick.services.iso.store.tables import GATEWAY
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.dialects import DATABASES
 from tests.books.ledgers import ALDER

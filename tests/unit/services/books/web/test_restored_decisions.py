@@ -11,18 +11,17 @@ from tallystick.deploy.compliance.checks import _BankChecks
 from tallystick.network.iso20022.values import Original, PaymentIds
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.restores.reopening import lock_decisions, reopen_decisions
-from tallystick.services.books.compliance.restores.tables import IDENTITY
-from tallystick.services.books.compliance.restores.witness import RestoreWitness
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.restores.reopening import lock_decisions, reopen_decisions
+from tallystick.services.compliance.restores.witness import RestoreWitness
+from tallystick.services.compliance.screening.hits import (
     FREEZE_MATCH,
     FROZEN_CUSTOMER,
     ScreenedParty,
     add_hit,
 )
-from tallystick.services.books.compliance.screening.lists import read_current_digest
-from tallystick.services.books.database.store.tables import STORE_METADATA
-from tallystick.services.db.connections import open_database
+from tallystick.services.compliance.screening.lists import read_current_digest
+from tallystick.services.database.tables.restores import IDENTITY
+from tallystick.services.database.tables.user_data import STORE_METADATA
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.inquiries.payment_finder import PaymentFinder
@@ -31,6 +30,7 @@ from tallystick.services.iso.payment.duplicate_check import EarlierTransaction
 from tallystick.services.iso.store.store_ownership import acquire
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.tables import STORE
+from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER
 from tests.books.receiving_bank import AMOUNT_MINOR, open_receiving_bank
 from tests.unit.network.iso20022.samples import UETR

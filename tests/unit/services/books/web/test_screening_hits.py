@@ -30,11 +30,11 @@ from tallystick.services.books.backup.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
 )
-from tallystick.services.books.compliance.cases.blocked_amount_queries import list_blocked_amounts
-from tallystick.services.books.compliance.cases.filing import file_alerts
-from tallystick.services.books.compliance.cases.freezes import list_due_freezes
-from tallystick.services.books.compliance.cases.seizures import _decode_plan
-from tallystick.services.books.compliance.screening.hits import (
+from tallystick.services.compliance.cases.blocked_amount_queries import list_blocked_amounts
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.cases.freezes import list_due_freezes
+from tallystick.services.compliance.cases.seizures import _decode_plan
+from tallystick.services.compliance.screening.hits import (
     BlockedPayment,
     ListMatch,
     ScreenedParty,
@@ -42,14 +42,14 @@ from tallystick.services.books.compliance.screening.hits import (
     requires_dual_approval_to_clear,
     set_dual_approval_to_clear,
 )
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     load_requests,
     outgoing_request_key,
 )
-from tallystick.services.books.compliance.screening.tables import HITS
-from tallystick.services.books.database.visibility import Viewer
+from tallystick.services.database.tables.screening import HITS
+from tallystick.services.database.visibility import Viewer
 from tallystick.services.fraud.screening import enforcement
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.dialects import DATABASES

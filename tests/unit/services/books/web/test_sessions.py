@@ -12,7 +12,6 @@ from aiohttp.test_utils import make_mocked_request
 
 from tallystick.network.wire.errors import Refused
 from tallystick.server.bounds import TOKEN_BYTES_MAX
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.web.sessions import (
     ALL_CHARACTERS_MAX,
     COOKIE_CHARACTERS_MAX,
@@ -20,6 +19,7 @@ from tallystick.services.books.web.sessions import (
     Sessions,
     set_session_cookie,
 )
+from tallystick.services.database.visibility import Viewer
 
 IDENTITY = Identity("bank-a", Viewer("token:bank-a", participant=2), ends_ms=1_000, key="k1")
 SESSIONS, OTHER_SESSIONS = (

@@ -10,9 +10,9 @@ from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.network.wire.transactions.codec import decode_canonical
 from tallystick.network.wire.transactions.controls import RestrictionFlag
 from tallystick.network.wire.transactions.instructions import InstructionOption, ResolveAction
-from tallystick.services.books.compliance.restores.reopening import reopen_decisions
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     outgoing_request_key,

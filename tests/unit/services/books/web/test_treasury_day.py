@@ -12,9 +12,9 @@ from msgspec import json
 from tallystick.network.proofs.payment_details import to_payment_id
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.transactions import Priority
-from tallystick.services.books.database.store.payment_references import store_references
-from tallystick.services.books.database.visibility import Viewer
-from tallystick.services.books.queries.bank_totals import list_bank_flows
+from tallystick.services.database.queries.bank_totals import list_bank_flows
+from tallystick.services.database.store.payment_references import store_references
+from tallystick.services.database.visibility import Viewer
 from tallystick.wallet.core.retry_ids import retry_id_text
 from tests.books.ledgers import ALDER
 from tests.books.page_client import PageClient, PageResponse, PagesHarness

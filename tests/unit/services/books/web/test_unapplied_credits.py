@@ -10,15 +10,15 @@ from sqlalchemy import delete, update
 from tallystick import LocalSigner
 from tallystick.deploy.bank.signing_setup import update_log
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
-from tallystick.services.books.compliance.screening.hits import clear_hit, update_settings
-from tallystick.services.books.compliance.screening.policy import Settings
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, derive_hit_id
+from tallystick.services.compliance.screening.hits import clear_hit, update_settings
+from tallystick.services.compliance.screening.policy import Settings
+from tallystick.services.compliance.screening.requests import (
     delete_requests,
     inbound_message_key,
 )
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, STOPPED
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.screening import BLOCKED, HITS, STOPPED
 from tallystick.services.fraud.screening.missing_messages import MissingMessages
 from tallystick.services.iso.delivery.lost_messages import LostMessages
 from tallystick.services.iso.payment.returns import NO_MESSAGE_ID, may_omit_message

@@ -5,11 +5,11 @@ from datetime import datetime
 
 import pytest
 
-from tallystick.services.books.database.cursor import INDEX_MAX, LedgerPosition
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks.events import LedgerEvents
 from tallystick.services.books.webhooks.subscriptions import Webhook
-from tallystick.services.db.connections import Database
+from tallystick.services.database.cursor import INDEX_MAX, LedgerPosition
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import Database
 from tests.books.ledgers import build_random_ledger, load_books
 
 

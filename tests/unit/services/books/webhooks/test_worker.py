@@ -11,9 +11,6 @@ from aiohttp import web
 from localnet.waiting import wait_until_async
 from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.database.store.migration_runner import migrate
-from tallystick.services.books.database.visibility import Viewer
 from tallystick.services.books.webhooks import subscriptions
 from tallystick.services.books.webhooks.delivery import (
     RETRY_AFTER_S_MAX,
@@ -22,8 +19,11 @@ from tallystick.services.books.webhooks.delivery import (
 )
 from tallystick.services.books.webhooks.signatures import build_signature_headers
 from tallystick.services.books.webhooks.worker import Event, WebhookWorker
-from tallystick.services.db.connections import open_database
-from tallystick.services.db.leases import Lease
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.migration_runner import migrate
+from tallystick.services.database.visibility import Viewer
+from tallystick.services.sql.connections import open_database
+from tallystick.services.sql.leases import Lease
 
 BANK = Viewer("token:bank-a", participant=2)
 

@@ -13,11 +13,11 @@ from tallystick.network.wire.transactions import ChangePolicy, NewRole
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import Assessment, LimitRow, LimitSet
 from tallystick.network.wire.transactions.envelope import NO_ACCOUNT
-from tallystick.services.db.connections import open_database
 from tallystick.services.fraud import score_requests
 from tallystick.services.fraud.attestations import ScoreAttester
 from tallystick.services.fraud.monitoring.monitor import FEATURE_VERSION, RuleMonitor
 from tallystick.services.fraud.scorer import PaymentScorer
+from tallystick.services.sql.connections import open_database
 from tallystick.wallet.keys.signers import LocalSigner
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger, make_test_genesis
 from tests.sim.crypto import derive_spend_key

@@ -9,13 +9,12 @@ from pathlib import Path
 import pytest
 from sqlalchemy import Connection, select
 
-from tallystick.services.books.compliance.alerts.store import decrypt_alert_details
-from tallystick.services.books.compliance.alerts.tables import ALERTS
-from tallystick.services.books.compliance.screening.hits import BlockedPayment, clear_hit
-from tallystick.services.books.compliance.screening.tables import BLOCKED
-from tallystick.services.books.database.read_snapshot import Books
 from tallystick.services.books.index.projection.block_writer import BlockWriter
-from tallystick.services.db.connections import Database
+from tallystick.services.compliance.alerts import decrypt_alert_details
+from tallystick.services.compliance.screening.hits import BlockedPayment, clear_hit
+from tallystick.services.database.read_snapshot import Books
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.screening import BLOCKED
 from tallystick.services.fraud.screening.bank_parties import PaymentToScreen
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList
 from tallystick.services.fraud.screening.list_import import import_list
@@ -26,6 +25,7 @@ from tallystick.services.personal_data.key_database import open_key_database
 from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.connections import Database
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger, load_books
 
 VARNIK = ListEntry("7", "person", "VARNIK, Oskel", birth_dates=("1961",))

@@ -4,16 +4,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from tallystick.services.books.compliance.screening.lists import list_versions
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.compliance.screening.lists import list_versions
+from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     incoming_request_key,
     outgoing_request_key,
 )
-from tallystick.services.db.connections import open_database
 from tallystick.services.iso.messages.data_subjects import resolve_data_subjects
 from tallystick.services.iso.screening.named_parties import extract_parties
+from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
 from tests.unit.network.iso20022.samples import parse_single_message
 from tests.unit.services.fraud.screening.screening_bank import screening_bank

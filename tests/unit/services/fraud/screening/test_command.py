@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 from tallystick.cli.fraud import screening as fraud_screening
 from tallystick.cli.fraud.commands import fraud_app
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.compliance.cases.blocked_amount_queries import BlockedAmount
-from tallystick.services.db.connections import open_database
+from tallystick.services.compliance.cases.blocked_amount_queries import BlockedAmount
+from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER, FakeLedger
 from tests.unit.services.fraud.screening.screening_bank import screening_bank
 

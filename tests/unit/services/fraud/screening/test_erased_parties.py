@@ -4,15 +4,15 @@ import pytest
 
 from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.network.proofs.receipts import Status
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
-from tallystick.services.books.compliance.screening.requests import (
+from tallystick.services.books.people.erasure import delete_records, destroy_keys, erase_subject
+from tallystick.services.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.requests import (
     ScreeningRequest,
     add_requests,
     delete_expired_requests,
     load_requests,
     outgoing_request_key,
 )
-from tallystick.services.books.people.erasure import delete_records, destroy_keys, erase_subject
 from tallystick.services.fraud.screening.party_names import store_certified_names
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tests.books.ledgers import ALDER, BIRCH

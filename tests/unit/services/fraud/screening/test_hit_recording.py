@@ -2,7 +2,7 @@
 
 import asyncio
 
-from tallystick.services.books.compliance.screening import hits
+from tallystick.services.compliance.screening import hits
 from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
 from tests.books.customers import BANK_VIEWER
 from tests.books.postgres import server

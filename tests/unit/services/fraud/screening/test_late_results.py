@@ -4,7 +4,7 @@ import pytest
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.wire.reason_codes import BY_NUMBER
-from tallystick.services.books.compliance.cases.pending_payments import list_pending_payments
+from tallystick.services.compliance.cases.pending_payments import list_pending_payments
 from tallystick.services.fraud.late_results import RETRY_MS, LateResults
 from tallystick.services.fraud.score_recorder import ResultBuffer
 from tallystick.services.fraud.stream_scorer import ScoringStream

@@ -4,7 +4,7 @@ import pytest
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import iter_messages
-from tallystick.services.books.compliance.screening.lists import EMBARGO_LIST
+from tallystick.services.compliance.screening.lists import EMBARGO_LIST
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
 from tallystick.services.fraud.screening.entries import ListEntry

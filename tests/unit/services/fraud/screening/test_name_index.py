@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 from rapidfuzz.distance import OSA
 
-from tallystick.services.books.compliance.screening.hits import ScreenedParty
+from tallystick.services.compliance.screening.hits import ScreenedParty
 from tallystick.services.fraud.screening import free_text, string_search, vocabulary, word_index
 from tallystick.services.fraud.screening.entries import ListEntry
 from tallystick.services.fraud.screening.evaluation import read_labelled_name_pairs

@@ -10,11 +10,11 @@ from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.wire.errors import Refused
-from tallystick.services.books.compliance.screening import hits as screening_hits
-from tallystick.services.books.compliance.screening.lists import mark_lists_for_reimport
-from tallystick.services.books.compliance.screening.tables import BLOCKED, HITS, LISTS, REQUESTS
-from tallystick.services.books.database.store.case_tables import ACCESS_LOG
 from tallystick.services.books.people.erasure import delete_records, erase_subject
+from tallystick.services.compliance.screening import hits as screening_hits
+from tallystick.services.compliance.screening.lists import mark_lists_for_reimport
+from tallystick.services.database.tables.cases import ACCESS_LOG
+from tallystick.services.database.tables.screening import BLOCKED, HITS, LISTS, REQUESTS
 from tallystick.services.fraud.screening import loaded_lists, rescreening
 from tallystick.services.fraud.screening.administration import read_bank_status
 from tallystick.services.fraud.screening.entries import ListEntry, SanctionsList

@@ -14,11 +14,11 @@ from tallystick.services.books.backup.screening_state import (
     read_lists_and_hits,
 )
 from tallystick.services.books.compliance.cases import signed_changes
-from tallystick.services.books.compliance.cases.actions import CaseAction, CaseChange, change_case
-from tallystick.services.books.compliance.cases.filing import file_alerts
-from tallystick.services.books.compliance.cases.queries import load_case_file
-from tallystick.services.books.compliance.screening import hits, lists, signed_log
-from tallystick.services.books.compliance.screening.policy import (
+from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.cases.queries import load_case_file
+from tallystick.services.compliance.screening import hits, lists, signed_log
+from tallystick.services.compliance.screening.policy import (
     Acceptance,
     Appointment,
     Delisting,
@@ -28,8 +28,8 @@ from tallystick.services.books.compliance.screening.policy import (
     Settings,
     Start,
 )
-from tallystick.services.books.compliance.screening.tables import HITS, LISTS, LOG
-from tallystick.services.books.database.visibility import Viewer, require_officer
+from tallystick.services.database.tables.screening import HITS, LISTS, LOG
+from tallystick.services.database.visibility import Viewer, require_officer
 from tallystick.services.fraud.screening.embargoes import read_embargoes, replace_embargoes
 from tallystick.services.fraud.screening.entries import ListEntry, encode_entries
 from tallystick.services.fraud.screening.list_import import remove_list

@@ -26,10 +26,10 @@ from tallystick.network.transport.tls import create_tls_identity
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.eip712 import Digester, Domain
 from tallystick.network.wire.genesis import genesis_hash
-from tallystick.services.books.index.block_store.block_ranges import store_ranges
 from tallystick.services.books.index.projection.block_writer import BlockWriter
 from tallystick.services.books.sync.block_verifier import BlockRangeVerifier
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.blocks.block_ranges import store_ranges
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.delivery.descriptor_store import DescriptorStore
 from tallystick.services.iso.delivery.inbound_delivery import (
     InboundDelivery,
@@ -54,11 +54,11 @@ from tallystick.services.iso.metrics import GatewayMetrics
 from tallystick.services.iso.screening.delivery_gate import DeliveryGate
 from tallystick.services.iso.store import interbank_store
 from tallystick.services.iso.store.interbank_store import Row, upsert_rows
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.payee_entry import bic_identifier
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.sql.connections import open_database
 from tests.books.block_ranges import iter_encoded_ranges
 from tests.books.ledgers import AccountHolder, FakeLedger, load_books
 from tests.sim.crypto import derive_spend_key

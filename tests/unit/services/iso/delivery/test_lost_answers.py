@@ -5,6 +5,7 @@ from unittest.mock import AsyncMock
 import pytest
 from sqlalchemy import update
 
+from tallystick.services.database.tables.interbank import OFFERS
 from tallystick.services.iso.delivery.lost_messages import RETRY_MS, SAVE_INTERVAL_MS
 from tallystick.services.iso.delivery.peer_client import GatewayUnavailable
 from tallystick.services.iso.delivery.sender import DeliveryFailure
@@ -15,7 +16,6 @@ from tallystick.services.iso.interbank.envelope import (
     sign_acknowledgement,
 )
 from tallystick.services.iso.screening.delivery_gate import find_withheld
-from tallystick.services.iso.store.interbank_tables import OFFERS
 from tests.books.ledgers import BIRCH
 from tests.unit.services.iso.delivery import offered_payments
 from tests.unit.services.iso.delivery.offered_payments import Payment, accept

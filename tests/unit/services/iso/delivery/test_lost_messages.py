@@ -5,9 +5,9 @@ from sqlalchemy import select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.books.compliance.cases import credit_legs
-from tallystick.services.books.compliance.screening import hits
-from tallystick.services.books.compliance.screening.tables import HITS
+from tallystick.services.compliance.cases import credit_legs
+from tallystick.services.compliance.screening import hits
+from tallystick.services.database.tables.screening import HITS
 from tallystick.services.iso.delivery import lost_messages
 from tests.books.ledgers import ALDER, BIRCH
 from tests.unit.network.iso20022.samples import UETR

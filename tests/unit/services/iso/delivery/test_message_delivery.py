@@ -9,11 +9,11 @@ import pytest
 
 from tallystick.network.iso20022.message_commitment import message_root
 from tallystick.network.iso20022.values import Agent
-from tallystick.services.books.database.store.customer_payments import (
+from tallystick.services.database.store.customer_payments import (
     decrypt_customer_name,
     load_customer_payments,
 )
-from tallystick.services.books.database.tables import define_generation_tables
+from tallystick.services.database.tables.ledger import define_generation_tables
 from tallystick.services.iso.delivery.message_proofs import prove
 from tallystick.services.iso.delivery.sender import DeliveryFailure
 from tallystick.services.iso.store.interbank_store import Key, Side, decrypt_messages, fetch_rows

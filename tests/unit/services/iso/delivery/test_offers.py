@@ -16,9 +16,10 @@ from tallystick.network.iso20022.message_proof import verify_message
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_payment_id
 from tallystick.network.proofs.verifier import Verifier
-from tallystick.services.books.compliance.restores.reopening import reopen_decisions
-from tallystick.services.books.compliance.screening.tables import REQUESTS
-from tallystick.services.books.database.gap_tables import Gap
+from tallystick.services.compliance.restores.reopening import reopen_decisions
+from tallystick.services.database.tables.gaps import Gap
+from tallystick.services.database.tables.interbank import OFFERS
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.delivery.inbound_delivery import RECALL_RETRY_MS
 from tallystick.services.iso.delivery.lost_messages import BREACH_REASON
 from tallystick.services.iso.delivery.message_proofs import prove
@@ -39,7 +40,6 @@ from tallystick.services.iso.messages.payment_status import Verdict
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.screening.delivery_gate import find_withheld
 from tallystick.services.iso.store import interbank_store
-from tallystick.services.iso.store.interbank_tables import OFFERS
 from tallystick.services.iso.store.offer_state import OfferOutcome
 from tests.books.ledgers import BIRCH
 from tests.unit.network.iso20022.samples import UETR, parse_single_message, sample_document

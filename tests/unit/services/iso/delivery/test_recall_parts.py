@@ -8,7 +8,7 @@ from uuid import uuid4
 import pytest
 from sqlalchemy import update
 
-from tallystick.services.books.compliance.screening.tables import REQUESTS
+from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.iso.delivery.inbound_delivery import RECALL_RETRY_MS
 from tallystick.services.iso.delivery.sender import OutboundNotice
 from tallystick.services.iso.inquiries import responder

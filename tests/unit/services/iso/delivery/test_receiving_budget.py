@@ -10,9 +10,9 @@ import pytest
 from sqlalchemy import update
 
 from tallystick.network.iso20022.header_writer import RespondingBank
-from tallystick.services.books.compliance.screening import hits, lists
-from tallystick.services.books.compliance.screening.tables import REQUESTS
-from tallystick.services.books.database.time_zones import UTC
+from tallystick.services.compliance.screening import hits, lists
+from tallystick.services.database.tables.screening import REQUESTS
+from tallystick.services.database.time_zones import UTC
 from tallystick.services.iso import service
 from tallystick.services.iso.delivery.inbound_delivery import InboundDelivery
 from tallystick.services.iso.delivery.outbox import Outbox

@@ -8,6 +8,7 @@ from sqlalchemy import update
 
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT
 from tallystick.network.iso20022.messages import iter_messages
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.delivery.sender import OutboundNotice
 from tallystick.services.iso.inquiries.recall_responses import (
     build_response_notices,
@@ -18,7 +19,6 @@ from tallystick.services.iso.messages.message_ids import derive_message_key, get
 from tallystick.services.iso.payment.routing import DirectoryRouter
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.message_lookup import StoredMessages
-from tallystick.services.iso.store.interbank_tables import PASSED
 from tallystick.services.iso.store.message_index import MessageIndexer
 from tallystick.services.iso.store.original_payments import read_original_subjects
 from tallystick.services.iso.store.stored_messages import decrypt_messages, encrypt_messages

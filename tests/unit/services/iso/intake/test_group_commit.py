@@ -6,13 +6,13 @@ import os
 import pytest
 
 from tallystick.common.errors import OperationalError
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.tables.gateway import ANSWERS, MESSAGES
 from tallystick.services.iso.intake import inbox
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.open_files import WriterState
 from tallystick.services.iso.store import message_store
-from tallystick.services.iso.store.tables import ANSWERS, MESSAGES
 from tallystick.services.iso.worker import ERROR_RETRY_MS
+from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import UETR, sample_document
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tallystick.services.db.connections import open_database
 from tallystick.services.iso.intake import inbox, open_files
 from tallystick.services.iso.intake.inbox import Inbox
 from tallystick.services.iso.intake.open_files import WriterState, detect_writer
 from tallystick.services.iso.store import message_store
+from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import sample_document
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 

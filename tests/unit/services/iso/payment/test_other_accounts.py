@@ -5,8 +5,8 @@ from sqlalchemy import insert, update
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.books.database.gap_tables import BASE_STATES, GAP_IDS
-from tallystick.services.books.queries.bank_accounts import derive_root_account
+from tallystick.services.database.queries.bank_accounts import derive_root_account
+from tallystick.services.database.tables.gaps import BASE_STATES, GAP_IDS
 from tallystick.services.iso.payment.other_accounts import OtherAccounts, _Survey
 from tests.books.ledgers import ALDER
 from tests.unit.network.iso20022.samples import UETR

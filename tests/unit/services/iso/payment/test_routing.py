@@ -7,7 +7,6 @@ import pytest
 
 from tallystick.network.iso20022.messages import iter_messages
 from tallystick.network.iso20022.values import Agent
-from tallystick.services.db.connections import open_database
 from tallystick.services.iso.messages.message_ids import derive_message_key
 from tallystick.services.iso.payment.payment_routes import Route
 from tallystick.services.iso.payment.routing import DirectoryRouter
@@ -15,6 +14,7 @@ from tallystick.services.personal_data.payee_directory import add_payees
 from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import open_vault
+from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER, BIRCH, CEDAR, load_books
 from tests.unit.network.iso20022.samples import (
     IBAN,

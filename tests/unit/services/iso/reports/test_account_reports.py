@@ -16,6 +16,7 @@ from tallystick.network.wire.errors import Refused
 from tallystick.network.wire.reason_codes import RejectReason
 from tallystick.services.iso.reports.report_entries import NoReportData
 from tests.books.ledgers import ALDER, BIRCH, AccountHolder, FakeLedger
+from tests.books.populated_books import PopulatedBooks
 from tests.books.statement_scenario import (
     build_statement_scenario,
     get_open_day,
@@ -23,7 +24,6 @@ from tests.books.statement_scenario import (
     to_local_date,
 )
 from tests.unit.network.iso20022.samples import IBAN, UETR, parse_single_message, sample_document
-from tests.unit.services.books.queries.conftest import PopulatedBooks
 from tests.unit.services.iso.statements import ZONE, fetch_pages
 
 

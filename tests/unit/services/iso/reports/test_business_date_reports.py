@@ -10,8 +10,8 @@ from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.network.wire.transactions.instructions import InstructionOption
 from tallystick.network.wire.transactions.queues import BusinessDay, SetCalendar, date_to_number
-from tallystick.services.books.database.cursor import LedgerPosition
-from tallystick.services.books.queries.periods import local_date
+from tallystick.services.database.cursor import LedgerPosition
+from tallystick.services.database.queries.periods import local_date
 from tallystick.services.iso.reports.account_reports import Reporter
 from tests.books.ledgers import ALDER, BIRCH, CENTRAL, FakeLedger
 from tests.unit.network.iso20022.status_samples import find_texts

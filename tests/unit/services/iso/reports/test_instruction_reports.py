@@ -5,13 +5,13 @@ from pathlib import Path
 from lxml import etree
 
 from tallystick.network.iso20022.camt_writer import INTRADAY_REPORT, NOTIFICATION
-from tallystick.services.books.database.cursor import LedgerPosition
+from tallystick.services.database.cursor import LedgerPosition
 from tallystick.services.iso.payment.payment_lookup import find_settled_payments
 from tallystick.services.iso.reports.account_reports import Reporter, ReportFile
 from tests.books.ledgers import ALDER, CENTRAL, AccountHolder, FakeLedger
+from tests.books.populated_books import PopulatedBooks
 from tests.books.settlement import shared_settlement_scenario
 from tests.unit.network.iso20022.status_samples import find_texts, validate_xml
-from tests.unit.services.books.queries.conftest import PopulatedBooks
 from tests.unit.services.iso.statements import (
     WRITER,
     ZONE,

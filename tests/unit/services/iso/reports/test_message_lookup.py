@@ -25,9 +25,9 @@ from tallystick.services.personal_data.payee_entry import Payee
 from tallystick.services.personal_data.tables import pair_with_key_database
 from tallystick.services.personal_data.vault import Vault
 from tests.books.ledgers import ALDER, BIRCH, FakeLedger
+from tests.books.populated_books import PopulatedBooks
 from tests.books.statement_scenario import build_statement_scenario, list_closed_days
 from tests.unit.network.iso20022.samples import IBAN, UETR, parse_single_message, sample_document
-from tests.unit.services.books.queries.conftest import PopulatedBooks
 from tests.unit.services.iso.statements import ZONE, StatementPage, fetch_pages
 
 BIC = "BANKDEFF"

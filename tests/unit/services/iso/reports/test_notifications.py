@@ -16,9 +16,10 @@ from lxml import etree
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.header_writer import RespondingBank
-from tallystick.services.books.database.cursor import LedgerPosition, decode_position
-from tallystick.services.books.database.gap_tables import Gap
-from tallystick.services.books.database.time_zones import UTC
+from tallystick.services.database.cursor import LedgerPosition, decode_position
+from tallystick.services.database.tables.gaps import Gap
+from tallystick.services.database.tables.gateway import NOTIFIED
+from tallystick.services.database.time_zones import UTC
 from tallystick.services.iso.delivery.atomic_folder import STAGING_DIR, AtomicFolder
 from tallystick.services.iso.reports import notifications, settled_lines
 from tallystick.services.iso.reports import outbox as notification_outbox
@@ -26,10 +27,9 @@ from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.legacy_output import take_over_output
 from tallystick.services.iso.reports.report_entries import UNAPPLIED_NOTE, NoReportData
 from tallystick.services.iso.store import outbox_store
-from tallystick.services.iso.store.tables import NOTIFIED
 from tests.books.ledgers import ALDER, FakeLedger
+from tests.books.populated_books import PopulatedBooks
 from tests.books.statement_scenario import build_statement_scenario, list_closed_days
-from tests.unit.services.books.queries.conftest import PopulatedBooks
 from tests.unit.services.iso.statements import open_notifier, write_notifications
 
 START_POSITION = LedgerPosition(0, 0)

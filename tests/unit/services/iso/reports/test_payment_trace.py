@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 
 from tallystick.network.proofs.uetr_ids import derive_payment_id
-from tallystick.services.books.database.store import payment_traces
-from tallystick.services.books.history.timeline import Step, StepRole, Timeline
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.store import payment_traces
 from tallystick.services.iso.reports import payment_trace
 from tallystick.services.iso.store.interbank_store import Side, State
+from tallystick.services.payment_timeline import Step, StepRole, Timeline
+from tallystick.services.sql.connections import open_database
 from tests.books.gateway_bank import open_gateway_bank
 from tests.traces import TRACEPARENT
 from tests.unit.services.iso.harness import GatewayHarness, make_uetrs, payment_xml

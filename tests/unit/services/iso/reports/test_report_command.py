@@ -10,8 +10,8 @@ from typer.testing import CliRunner
 
 from tallystick.__main__ import app
 from tallystick.network.wire.genesis import genesis_to_json
-from tallystick.services.books.database.time_zones import load_time_zone
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.time_zones import load_time_zone
+from tallystick.services.sql.connections import open_database
 from tests.books.ledgers import ALDER, load_books
 from tests.books.statement_scenario import build_statement_scenario, get_open_day, list_closed_days
 

@@ -10,11 +10,12 @@ from lxml import etree
 from tallystick.network.iso20022.header_writer import RespondingBank
 from tallystick.network.iso20022.messages import NAMESPACE
 from tallystick.network.iso20022.values import Account
-from tallystick.services.books.database.time_zones import load_time_zone
+from tallystick.services.database.time_zones import load_time_zone
 from tallystick.services.iso.reports.account_reports import Reporter
 from tallystick.services.iso.reports.report_entries import NoReportData
 from tallystick.services.iso.reports.report_requests import DAYS_MAX, generate_requested_reports
 from tests.books.ledgers import ALDER, FakeLedger
+from tests.books.populated_books import PopulatedBooks
 from tests.books.statement_scenario import build_statement_scenario, get_open_day, list_closed_days
 from tests.unit.network.iso20022.samples import (
     IBAN,
@@ -22,7 +23,6 @@ from tests.unit.network.iso20022.samples import (
     sample_document,
     sample_with_header,
 )
-from tests.unit.services.books.queries.conftest import PopulatedBooks
 
 NOW = datetime(2026, 12, 24, 12, tzinfo=UTC)
 ZONE = load_time_zone("Europe/Zurich")

@@ -7,11 +7,11 @@ from types import SimpleNamespace
 import pytest
 
 from tallystick.services.books.people.erasure import erase_subject
-from tallystick.services.db.connections import open_database
 from tallystick.services.iso.delivery.responses import Reply
 from tallystick.services.iso.store import message_store
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
 from tallystick.services.personal_data.record_kinds import DataSubject
+from tallystick.services.sql.connections import open_database
 from tests.unit.network.iso20022.samples import IBAN, UETR, account_xml, party_xml, sample_document
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 from tests.unit.services.iso.store.personal_records import (

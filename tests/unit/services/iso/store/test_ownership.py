@@ -5,11 +5,11 @@ import pytest
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.transactions import Transfer
 from tallystick.network.wire.transactions.codec import encode
-from tallystick.services.db.connections import open_database
+from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.iso.identity import Identity
 from tallystick.services.iso.store import message_store, store_ownership
 from tallystick.services.iso.store.store_ownership import LEASE_MS
-from tallystick.services.iso.store.tables import GATEWAY
+from tallystick.services.sql.connections import open_database
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway
 
 A, B, A_SECOND = Identity(1, b"a" * 20), Identity(2, b"b" * 20), Identity(1, b"s" * 20)

@@ -4,10 +4,10 @@ from types import SimpleNamespace
 
 from tallystick.services.books.people import person_separation
 from tallystick.services.books.people.erasure import erase_subject
-from tallystick.services.db.connections import open_database
 from tallystick.services.iso.store.personal_records import GATEWAY_RECORDS
 from tallystick.services.personal_data.identifiers import iban_identifier
 from tallystick.services.personal_data.record_kinds import DataSubject
+from tallystick.services.sql.connections import open_database
 from tests.books.keys import share_one_key
 from tests.unit.network.iso20022.samples import IBAN, sample_document
 from tests.unit.services.iso.harness import make_uetrs, payment_xml, running_gateway

@@ -1,1 +1,0 @@
-"""Compliance alerts, as their sources store them before they are filed in cases."""

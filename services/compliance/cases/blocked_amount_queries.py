@@ -1,0 +1,214 @@
+"""Joins the amounts that screening hits have blocked on the ledger with the decisions on the hits.
+
+Each amount belongs to one hit. The next step is derived from the ledger and that hit, so an
+interrupted release or seizure is listed until it is done.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import pairwise
+from typing import Any, Final, NamedTuple
+
+from sqlalchemy import select
+
+from tallystick.common.errors import require_present
+from tallystick.network.proofs.receipts import Cause, Status
+from tallystick.services.compliance.cases.views import CaseFile
+from tallystick.services.compliance.holds import load_legs_at
+from tallystick.services.compliance.restrictions import IndexedRestriction, list_active_restrictions
+from tallystick.services.compliance.screening.hits import HitState, NextStep
+from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.filters import LIMIT_MAX
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.ledger import id_suffix
+from tallystick.services.database.tables.screening import BLOCKED, HITS
+from tallystick.services.database.view_models import Asset
+from tallystick.services.database.visibility import Viewer
+
+_STEPS: Final[dict[HitState, NextStep]] = {
+    "confirmed": "seize",
+    "open": "review",
+    "cleared": "release",
+}
+"""The next step for each state. If a payment has several hits, the first state here decides."""
+
+
+@dataclass(frozen=True, slots=True)
+class BlockedAmount:
+    """An amount that is blocked because of a screening hit."""
+
+    restriction: IndexedRestriction
+    hit: str | None
+    """The hit's id in hex. None if it was erased, or if another service attested it."""
+    step: NextStep
+    amount_minor: int
+    """What the step applies to. A seizure takes no more than the confirmed hit's payment."""
+
+    @property
+    def account(self) -> bytes:
+        return self.restriction.accounts[0]
+
+    @property
+    def key(self) -> tuple[bytes, bytes]:
+        """The account and the reference, which the amounts of one payment's assets share."""
+        return self.account, self.restriction.reference
+
+    @property
+    def asset(self) -> Asset:
+        return require_present(self.restriction.asset, "a blocked amount has no asset")
+
+
+class _Claim(NamedTuple):
+    """A stopped payment's share of a restriction, with the hit that decides about it."""
+
+    hit: str
+    state: HitState
+    amount_minor: int
+
+
+def list_blocked_amounts(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes | None = None
+) -> list[BlockedAmount]:
+    """Return the visible amounts that are still blocked, optionally those of one account."""
+    amounts = []
+    for restriction in _iter_active_restrictions(snapshot, viewer, account):
+        if restriction.amount_minor and not restriction.by_authority:
+            claims = _load_claims(snapshot, viewer, restriction)
+            if claims or restriction.payee is not None:
+                amounts.append(_assign_to_hit(restriction, claims))
+    # A release frees every asset under the reference, so it waits for all of them.
+    undecided_keys = {amount.key for amount in amounts if amount.step != "release"}
+    return [
+        replace(amount, step="review")
+        if amount.step == "release" and amount.key in undecided_keys
+        else amount
+        for amount in amounts
+    ]
+
+
+def list_case_blocked_amounts(
+    snapshot: ReadSnapshot, viewer: Viewer, case: CaseFile
+) -> list[BlockedAmount]:
+    """Return the amounts that the hits of a case still block.
+
+    The fraud service itself lifts the block of an incoming payment that is released or returned.
+    """
+    hit_ids = {hit.id for hit in case.hits}
+    states = {payment.reference: payment.state for payment in case.stopped_payments}
+    returns = "returning", "return_due", "return_sent"
+    lifted_steps = ("held", "release"), *((state, "seize") for state in returns)
+    return [
+        amount
+        for account in case.hit_accounts
+        for amount in list_blocked_amounts(snapshot, viewer, account)
+        if amount.hit in hit_ids
+        and (states.get(amount.restriction.reference.hex()), amount.step) not in lifted_steps
+    ]
+
+
+def _iter_active_restrictions(
+    snapshot: ReadSnapshot, viewer: Viewer, account: bytes | None
+) -> Iterator[IndexedRestriction]:
+    query = ControlQuery(account=account, limit=LIMIT_MAX)
+    while True:
+        page = list_active_restrictions(snapshot, viewer, query)
+        yield from page.lines
+        if page.next is None:
+            return
+        query = replace(query, before=page.next)
+
+
+def _assign_to_hit(restriction: IndexedRestriction, claims: Sequence[_Claim]) -> BlockedAmount:
+    """Choose the hit that decides next. Money that no confirmed hit stopped is never seized."""
+    for state, step in _STEPS.items():
+        candidates = [
+            claim
+            for claim in claims
+            if claim.state == state and (claim.amount_minor > 0 or state != "confirmed")
+        ]
+        if candidates:
+            claim = max(candidates, key=lambda candidate: candidate.amount_minor)
+            amount_minor = restriction.amount_minor
+            if step == "seize":
+                amount_minor = min(amount_minor, claim.amount_minor)
+            return BlockedAmount(restriction, claim.hit, step, amount_minor)
+    return BlockedAmount(restriction, None, "review", restriction.amount_minor)
+
+
+def _load_claims(
+    snapshot: ReadSnapshot, viewer: Viewer, restriction: IndexedRestriction
+) -> list[_Claim]:
+    """Return the claims of the payment that caused a restriction, and of those that share it.
+
+    A customer's later attempts to pay the same payee share one. Payments of a bank's own accounts
+    never do, because each is for another customer.
+    """
+    account = restriction.accounts[0]
+    asset = require_present(restriction.asset, "no asset")
+    columns = snapshot.tables.controls.restrictions.c
+    query = select(columns.reference, columns.position, columns.amount_minor).where(
+        columns.subject == account, columns.asset == asset.code
+    )
+    all_versions = snapshot.connection.execute(query.order_by(columns.position)).all()
+    versions = [row for row in all_versions if row.reference == restriction.reference]
+    other_references = {row.reference for row in all_versions} - {restriction.reference}
+    is_shared = restriction.payee is not None and account not in list_pooled_accounts(
+        snapshot, restriction.participant
+    )
+    hits_query = select(HITS.c.id, HITS.c.state, BLOCKED.c.digest).join(
+        HITS, BLOCKED.c.hit == HITS.c.id
+    )
+    hits_query = hits_query.where(
+        HITS.c.bank == restriction.participant, BLOCKED.c.payer == account
+    )
+    if not is_shared:
+        hits_query = hits_query.where(BLOCKED.c.digest == restriction.reference)
+    hits_by_digest: dict[bytes, list[Any]] = defaultdict(list)
+    for row in snapshot.connection.execute(hits_query.order_by(HITS.c.found_ms, HITS.c.id)):
+        if row.digest not in other_references:
+            hits_by_digest[row.digest].append(row)
+    states_by_priority = list(_STEPS)
+    claims = []
+    for digest, hit_rows in hits_by_digest.items():
+        first_version = versions[0]
+        attempt = _find_declined_payment(
+            snapshot, viewer, restriction, digest, first_version.position
+        )
+        if attempt is None and digest != restriction.reference:
+            continue
+        position, amount_minor = attempt or (first_version.position, first_version.amount_minor)
+        seized_minor = sum(
+            max(0, before.amount_minor - after.amount_minor)
+            for before, after in pairwise(versions)
+            if after.position > position
+        )
+        hit = min(hit_rows, key=lambda row: states_by_priority.index(row.state))
+        claims.append(_Claim(hit.id.hex(), hit.state, amount_minor - seized_minor))
+    return claims
+
+
+def _find_declined_payment(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    restriction: IndexedRestriction,
+    digest: bytes,
+    first_position: int,
+) -> tuple[int, int] | None:
+    """Return the position and amount of a declined payment to the restriction's payee."""
+    if restriction.payee is None:
+        return None
+    payments = snapshot.tables.payments.c
+    query = select(payments.position).where(
+        payments.digest_end == id_suffix(digest),
+        payments.position >= first_position,
+        payments.status == int(Status.REJECTED),
+        payments.cause == int(Cause.TRANSACTION),
+    )
+    positions = set(snapshot.connection.scalars(query))
+    for position, all_legs in sorted(load_legs_at(snapshot, viewer, positions).items()):
+        legs = [leg for leg in all_legs if leg.asset == restriction.asset]
+        if legs and legs[0].payee and legs[0].payee.account == restriction.payee.account:
+            return position, sum(leg.asked_minor or 0 for leg in legs)
+    return None

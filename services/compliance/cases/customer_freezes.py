@@ -1,0 +1,217 @@
+"""Freezes the customers of a payment hub, and finds the gateway's payments for frozen customers.
+
+The gateway pays from the bank's account, so the ledger cannot apply a freeze to those payments. A
+customer is frozen by a restriction on their ledger account, or by a hit without a list entry.
+Officers lift the latter by clearing the hit, under the same controls as any other.
+"""
+
+from collections.abc import Collection
+from functools import lru_cache
+from typing import Any, Final, Literal
+
+from sqlalchemy import CompoundSelect, Connection, Table, column, select, table, union
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.proofs.uetr_ids import derive_return_ids, ids_for_uetr, parse_uetr_id
+from tallystick.network.wire.errors import bad_field_error
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.compliance import alerts
+from tallystick.services.compliance.cases import pending_payments
+from tallystick.services.compliance.cases.freezes import (
+    list_accounts_to_freeze,
+    list_due_freezes,
+    list_unfrozen_accounts,
+)
+from tallystick.services.compliance.screening import hits
+from tallystick.services.compliance.screening.requests import list_gateway_accounts
+from tallystick.services.compliance.screening.stopped_payments import find_ordered_returns
+from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store import access_log
+from tallystick.services.database.store.customer_payments import (
+    CustomerPayment,
+    load_customer_payments,
+)
+from tallystick.services.database.tables.ledger import id_suffixes
+from tallystick.services.database.tables.screening import HITS
+from tallystick.services.personal_data.identifiers import ACCOUNT, NUMBER_MARK
+from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.session_monitor import is_earlier_release_connected
+
+_MESSAGES: Final = table("iso_messages", column("key"), column("due_ms"))
+_OPEN_IDS: Final = select(_MESSAGES.c.key).where(_MESSAGES.c.due_ms.is_not(None))
+_ID_UNUSED: Final = RejectReason.UNKNOWN_ACCOUNT.number, RejectReason.WRONG_KEYS.number
+
+
+def freeze_customer(
+    connection: Connection,
+    vault: Vault,
+    bank: int,
+    person: PersonId,
+    *,
+    name: str,
+    author: str,
+    reason: str,
+    now_ms: int,
+) -> bytes:
+    """Freeze all known accounts of a customer unless they are frozen, and return the hit's id.
+
+    Raises:
+        Refused: The reason is empty, or the person has no account.
+    """
+    ids, identifiers = vault.get_ids_and_identifiers(person)
+    kinds = "iban:", NUMBER_MARK, ACCOUNT
+    marks = tuple(mark for kind in kinds for mark in identifiers if mark.startswith(kind))
+    if not marks or not reason.strip():
+        raise bad_field_error("A freeze needs a reason, and the customer's IBAN or account number.")
+    access_log.lock_access_log_head(connection, bank)
+    for hit in hits.load_hits_for_people(connection, vault, bank, ids):
+        if hit.state != "cleared" and hit.party.identifiers == marks:
+            return hit.id
+    party = hits.ScreenedParty(name, hits.FROZEN_CUSTOMER, marks[0], marks)
+    hit = hits.add_hit(connection, vault, bank, party, [hits.FREEZE_MATCH], now_ms)
+    key, title = hit.id.hex(), hits.FREEZE_MATCH.list_name
+    hits.confirm_hit(connection, bank, key, now_ms)
+    details = alerts.AlertDetails((reason,), party.facts, party.display_name, key)
+    alert = alerts.NewAlert(
+        alerts.AlertSource.SANCTIONS,
+        bank,
+        key,
+        title,
+        now_ms,
+        details=details,
+        subject_marks=party.marks,
+    )
+    alerts.raise_alerts(connection, [alert], vault)
+    entry = access_log.Access(bank, now_ms, author, access_log.AccessAction.CHANGE, f"freeze {key}")
+    access_log.append_access_log_entry(connection, entry)
+    return hit.id
+
+
+def read_freezes(snapshot: ReadSnapshot, bank: int) -> set[bytes]:
+    """Return the ids of the bank's frozen people and ledger accounts, with one statement."""
+    controls = snapshot.tables.controls
+    query = _select_freezes(controls.restrictions, controls.customers, bank)
+    return set(snapshot.connection.scalars(query))
+
+
+def read_freeze_state(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, person: PersonId | None = None
+) -> Literal["pending", "in_force"] | None:
+    """Return None if a person is not frozen, and "in_force" once none of their payments can settle.
+    Without a person, this covers all the bank's freezes.
+    """
+    freezes = read_freezes(snapshot, bank)
+    if person is not None:
+        freezes &= vault.find_linked_ids([person])[person]
+    if not freezes:
+        return None
+    if is_earlier_release_connected(snapshot.connection):  # its gateway would still pay
+        return "pending"
+    frozen, has_unknown = find_unstopped_payments(snapshot, vault, bank, freezes)
+    due_accounts = (
+        account
+        for hit in list_due_freezes(snapshot.connection, vault, bank)
+        if hit.person in freezes and hit.freeze_state == "due"
+        for account in list_accounts_to_freeze(snapshot, vault, bank, hit)
+    )
+    is_pending = frozen or has_unknown or list_unfrozen_accounts(snapshot, bank, due_accounts)
+    return "pending" if is_pending else "in_force"
+
+
+def find_frozen_payments(
+    snapshot: ReadSnapshot,
+    vault: Vault,
+    bank: int,
+    ids: Collection[bytes],
+    freezes: set[bytes] | None = None,
+    unsaved: Collection[CustomerPayment] = (),
+) -> dict[bytes, set[bytes]]:
+    """Return the `read_freezes` that stop each of these gateway payments, if any do.
+
+    The customer of a return is the creditor of its original, unless officers have ordered it.
+    """
+    if not (freezes := read_freezes(snapshot, bank) if freezes is None else freezes):
+        return {}
+    returns: dict[bytes, bytes] = {
+        original_id: id_
+        for id_ in ids
+        if (parsed := parse_uetr_id(id_)) and parsed.message_type == "pacs.004"
+        for original_id in ids_for_uetr(parsed.uetr)
+        if derive_return_ids(original_id)
+    }
+    ordered = find_ordered_returns(snapshot.connection, bank, returns)
+    customers: list[tuple[bytes, bytes | None, bytes | None]] = [
+        (returns[row.id], None, row.payee)
+        for row in _read_ledger_rows(snapshot, returns)
+        if row.status == Status.SETTLED and (row.payer, row.id) not in ordered
+    ]
+    own_ids = set(ids)
+    for row in (*load_customer_payments(snapshot.connection, {*ids, *returns}).values(), *unsaved):
+        if row.sender is None and row.id in own_ids:
+            customers.append((row.id, row.person, row.account))
+        elif row.sender is not None and row.id in returns and (row.payer, row.id) not in ordered:
+            customers.append((returns[row.id], row.person, row.account))
+    linked = vault.find_linked_ids({person for _, person, _ in customers if person})
+    freezes = freezes - list_pooled_accounts(snapshot, bank)
+    frozen: dict[bytes, set[bytes]] = {}
+    for id_, person, account in customers:
+        if causes := freezes & {account, *linked.get(person or b"", ())}:
+            frozen.setdefault(id_, set()).update(causes)
+    return frozen
+
+
+def find_unstopped_payments(
+    snapshot: ReadSnapshot, vault: Vault, bank: int, freezes: set[bytes]
+) -> tuple[dict[bytes, set[bytes]], bool]:
+    """Return the `find_frozen_payments` that can still settle, and whether a payment can whose
+    customer a restore has lost.
+
+    The gateway records a payment's customer, and then reads the freezes before it submits the
+    payment. A payment that this snapshot lacks is therefore stopped by all its freezes.
+    """
+    connection = snapshot.connection
+    accounts = list_gateway_accounts(connection)
+    pending = pending_payments.list_pending_payments(snapshot, bank, -1, None)
+    pending = [item for item in pending if item.payer in accounts and parse_uetr_id(item.id)]
+    ids = {*connection.scalars(_OPEN_IDS), *(payment.id for payment in pending)}
+    recorded = {id_ for id_, payer in load_customer_payments(connection, ids) if payer in accounts}
+    frozen = find_frozen_payments(snapshot, vault, bank, recorded, freezes)
+    stopped = {row.id for row in _read_ledger_rows(snapshot, frozen) if row.payer in accounts}
+    paused = pending_payments.find_paused_digests(snapshot, pending)
+    states = pending_payments.find_pending_hits(snapshot, bank) if frozen else {}
+    for payment in pending:  # Without an uncleared hit, a pause may be about to end.
+        if payment.digest not in paused or {*states.get(payment.digest, {}).values()} <= {
+            "cleared"
+        }:
+            stopped.discard(payment.id)
+    has_unknown = any(item.id not in recorded and item.digest not in paused for item in pending)
+    return {id_: frozen[id_] for id_ in frozen.keys() - stopped}, has_unknown
+
+
+def _read_ledger_rows(snapshot: ReadSnapshot, ids: Collection[bytes]) -> list[Any]:
+    """Return the id, status, payer and payee of the transactions that have used these ids."""
+    if not ids:
+        return []
+    payments = snapshot.tables.payments.c
+    payers, payees = snapshot.tables.accounts.alias(), snapshot.tables.accounts.alias()
+    query = (
+        select(payments.id, payments.status)
+        .add_columns(payers.c.account.label("payer"), payees.c.account.label("payee"))
+        .join_from(snapshot.tables.payments, payers, payers.c.number == payments.payer)
+        .outerjoin(payees, payees.c.number == payments.payee)
+        .where(payments.reason.not_in(_ID_UNUSED))
+    )
+    queries = (query.where(payments.id_end.in_(id_suffixes(batch))) for batch in batched(ids))
+    return [row for part in queries for row in snapshot.connection.execute(part) if row.id in ids]
+
+
+@lru_cache(maxsize=16)
+def _select_freezes(restrictions: Table, links: Table, bank: int) -> CompoundSelect[Any]:
+    subjects = select(restrictions.c.subject).filter_by(bank=bank, ended=None)
+    subjects = subjects.where(restrictions.c.flags.bitwise_and(int(RestrictionFlag.NO_DEBITS)) != 0)
+    linked = select(links.c.account).filter_by(bank=bank).where(links.c.customer.in_(subjects))
+    people = select(HITS.c.person).filter_by(bank=bank, account=hits.ANY_ACCOUNT)
+    return union(subjects, linked, people.where(HITS.c.state != "cleared"))

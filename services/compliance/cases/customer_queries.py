@@ -1,0 +1,243 @@
+"""Finds a bank's customers, and loads everything that a customer's page shows."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import chain, islice
+from typing import Any, Final
+
+from sqlalchemy import Table, or_, select
+
+from tallystick.common.errors import require_present
+from tallystick.network.proofs.payment_details import parse_account
+from tallystick.network.proofs.receipts import Status
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.alerts import AlertSource, decrypt_alert_details
+from tallystick.services.compliance.cases.customer_freezes import read_freeze_state, read_freezes
+from tallystick.services.compliance.cases.money_flow import summarize_flows
+from tallystick.services.compliance.cases.queries import (
+    ACCOUNTS_MAX,
+    build_alert_views,
+    build_case_summaries,
+)
+from tallystick.services.compliance.cases.views import (
+    AlertView,
+    AssetFlow,
+    CaseSummary,
+    NamedCustomer,
+)
+from tallystick.services.compliance.holds import load_legs_at
+from tallystick.services.database.payment_messages import LimitUse
+from tallystick.services.database.queries.account_history import read_balances
+from tallystick.services.database.queries.account_lookup import get_limit_usage
+from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.current_payments import attach_later_statuses
+from tallystick.services.database.queries.customers import (
+    BankCustomer,
+    find_hub_name,
+    iter_customer_entries,
+    load_customer,
+)
+from tallystick.services.database.queries.name_lookup import parties_by_number
+from tallystick.services.database.queries.payee_names import attach_payee_names, find_payee_accounts
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.customer_payments import (
+    decrypt_customer_name,
+    load_customer_payments,
+)
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.tables.cases import CASES
+from tallystick.services.database.view_models import AsOf, Balance, IndexedPayment, Usage
+from tallystick.services.database.visibility import Officer
+from tallystick.services.personal_data.identifiers import fold_text
+from tallystick.services.personal_data.vault import PersonId
+
+PAGE_SIZE: Final = 25
+"""Maximum length of a list of customers or payments."""
+SUMMED_MAX: Final = 200
+"""Number of payments from which the counterparties are summed."""
+RECENT_MAX: Final = 2_000
+"""Number of transactions searched for part of a name. Encrypted names have no substring index."""
+
+
+@dataclass(frozen=True, slots=True)
+class CustomerFile:
+    """What a bank knows about one customer."""
+
+    named: NamedCustomer
+    customer: BankCustomer
+    payments: Sequence[tuple[IndexedPayment, bool]]
+    """One page, newest first, each with whether it is incoming."""
+    next: tuple[int, int] | None
+    flows: Sequence[AssetFlow]
+    is_flow_partial: bool
+    accounts: Sequence[tuple[bytes, Sequence[Balance], Sequence[Usage]]]
+    limits: Sequence[LimitUse]
+    hits: Sequence[AlertView]
+    """The newest alert of each hit on the customer or in their payments."""
+    cases: Sequence[CaseSummary]
+    freeze: str | None
+    """`in_force`, `pending`, or `partial` if some of the ledger accounts are not frozen."""
+    as_of: AsOf
+
+
+def require_customer(
+    snapshot: ReadSnapshot, bank: int, key: bytes
+) -> tuple[NamedCustomer, BankCustomer]:
+    """Return a customer with their name, or raise `Refused(NOT_FOUND)`."""
+    customer = load_customer(snapshot, bank, key)
+    names = (find_hub_name(snapshot, bank, person) for person in customer.people)
+    hub_name = next(filter(None, names), None)
+    own_accounts = (
+        {*customer.accounts, *list_pooled_accounts(snapshot, bank)} if customer.entries else ()
+    )
+    entries = [
+        entry for entry in customer.entries if entry.account in own_accounts and not entry.is_bank
+    ]
+    if not (hub_name or entries or customer.accounts):
+        raise Refused(
+            RejectReason.NOT_FOUND, "Your bank has no such customer, or has erased their data."
+        )
+    known = [(entry.name, entry.iban or entry.number) for entry in entries] + [hub_name or ("", "")]
+    numbers = ", ".join(dict.fromkeys(number for _, number in known if number))
+    first_key = (*customer.accounts, *customer.people)[0]
+    return NamedCustomer(first_key, known[0][0] or numbers, numbers), customer
+
+
+def search_customers(
+    snapshot: ReadSnapshot, officer: Officer, text: str, *, in_part: bool = False
+) -> list[NamedCustomer]:
+    """Return the customers with this name, IBAN, account number or ledger account.
+
+    With `in_part`, also return recently active customers whose name or account has all its words.
+    """
+    vault = require_present(snapshot.vault, "customers require the vault")
+    keys: list[bytes] = list(find_payee_accounts(snapshot, officer.viewer, text)) if text else []
+    with suppress(Refused):
+        keys.append(parse_account(text))
+    people = vault.search_persons(text) if text else []
+    ids = (id_ for person in people for id_ in vault.get_ids_and_identifiers(person)[0])
+    words, recent = fold_text(text).split(), _iter_recent(snapshot, officer) if in_part else ()
+    similar = (key for key, name in recent if all(word in fold_text(name) for word in words))
+    customers: dict[bytes, NamedCustomer] = {}
+    for key in chain(keys, ids, similar):
+        with suppress(Refused):
+            named, _ = require_customer(snapshot, officer.bank, key)
+            customers[named.id] = named
+        if len(customers) == PAGE_SIZE:
+            break
+    return list(customers.values())
+
+
+def _iter_recent(snapshot: ReadSnapshot, officer: Officer) -> Iterator[tuple[bytes, str]]:
+    """Yield the key and name of the hub's customers, and the accounts, in the newest payments."""
+    payments, vault = snapshot.tables.payments.c, require_present(snapshot.vault, "no vault")
+    query = select(*payments["id", "payer", "payee", "asset"]).order_by(payments.position.desc())
+    rows = [
+        row for row in snapshot.connection.execute(query.limit(RECENT_MAX)) if row.asset is not None
+    ]
+    messages = load_customer_payments(snapshot.connection, {row.id for row in rows}).values()
+    newest = sorted(messages, key=lambda message: -message.time_ms)
+    for person, message in {message.person: message for message in newest}.items():
+        if person and (name := decrypt_customer_name(vault, message)):
+            yield person, " ".join(name)
+    parties = parties_by_number(snapshot, {number for row in rows for number in row[1:3]})
+    own = {number: party for number, party in parties.items() if party.participant == officer.bank}
+    for party in attach_payee_names(snapshot, officer.viewer, own).values():
+        yield party.account, party.name
+
+
+def load_customer_file(
+    snapshot: ReadSnapshot, officer: Officer, key: bytes, cursor: tuple[int, int], now_ms: int
+) -> CustomerFile:
+    """Return a customer's file, or raise `Refused(NOT_FOUND)`.
+
+    `cursor` is the time of the newest payment to list, and how many at that time to skip.
+    """
+    named, customer = require_customer(snapshot, officer.bank, key)
+    viewer, (until_ms, skipped) = officer.viewer, cursor
+    all_entries = iter_customer_entries(snapshot, customer, (0, until_ms))
+    entries = list(islice(all_entries, skipped, skipped + SUMMED_MAX))
+    page, next_cursor = entries[:PAGE_SIZE], None
+    if len(entries) > PAGE_SIZE:
+        next_ms = entries[PAGE_SIZE].time_ms
+        listed = sum(entry.time_ms == next_ms for entry in page)
+        next_cursor = next_ms, listed + (skipped if next_ms == until_ms else 0)
+    legs = load_legs_at(snapshot, viewer, {entry.position for entry in page})
+    pairs = [
+        (leg, entry)
+        for entry in page
+        for leg in legs.get(entry.position, ())
+        if leg.leg == entry.leg
+    ]
+    payments = attach_later_statuses(snapshot, viewer, [leg for leg, _ in pairs])
+    limits: Sequence[LimitUse] = ()
+    if snapshot.messages is not None and (named.hub_account or not customer.accounts):
+        limits = snapshot.messages.read_limits(
+            snapshot, officer.bank, customer.people, customer.accounts, now_ms
+        )
+    hits, cases = _load_hits_and_cases(snapshot, officer, customer)
+    settled = [entry for entry in entries if entry.status == Status.SETTLED]
+    return CustomerFile(
+        named=named,
+        customer=customer,
+        payments=list(zip(payments, [entry.is_incoming for _, entry in pairs], strict=True)),
+        next=next_cursor,
+        flows=summarize_flows(snapshot, viewer, settled),
+        is_flow_partial=len(entries) == SUMMED_MAX,
+        accounts=[
+            (
+                account,
+                read_balances(snapshot, viewer, account),
+                get_limit_usage(snapshot, viewer, account),
+            )
+            for account in customer.accounts[:ACCOUNTS_MAX]
+        ],
+        limits=limits,
+        hits=hits,
+        cases=cases,
+        freeze=_read_freeze(snapshot, customer),
+        as_of=snapshot.as_of,
+    )
+
+
+def _read_freeze(snapshot: ReadSnapshot, customer: BankCustomer) -> str | None:
+    if not (freezes := read_freezes(snapshot, customer.bank)):
+        return None
+    vault = require_present(snapshot.vault, "customers require the vault")
+    states = {
+        read_freeze_state(snapshot, vault, customer.bank, PersonId(person))
+        for person in customer.people
+    }
+    if not any(states) and freezes.isdisjoint(customer.accounts):
+        return None
+    if not freezes.issuperset(customer.accounts):
+        return "partial"
+    return "pending" if "pending" in states else "in_force"
+
+
+def _load_hits_and_cases(
+    snapshot: ReadSnapshot, officer: Officer, customer: BankCustomer
+) -> tuple[Sequence[AlertView], Sequence[CaseSummary]]:
+    def find_rows(table: Table, *columns: str) -> set[Any]:
+        """Return the customer's rows. A condition on the bank could select the wrong index."""
+        keys = {
+            name: customer.accounts if name == "account" else customer.people for name in columns
+        }
+        conditions = [table.c[name].in_(values) for name, values in keys.items() if values]
+        rows = snapshot.connection.execute(select(table).where(or_(*conditions)))
+        return {row for row in rows if row.bank == officer.bank}
+
+    alerts = sorted(find_rows(ALERTS, "account", "person", "customer"), key=lambda row: row.number)
+    screened = [row for row in alerts if row.source == AlertSource.SANCTIONS]
+    details = decrypt_alert_details(snapshot.vault, screened)
+    newest = {detail.hit: row for row, detail in zip(screened, details, strict=True) if detail}
+    numbers = {row.number for row in find_rows(CASES, "account", "person")}
+    numbers.update(row.case_number for row in alerts if row.case_number)
+    if not (numbers or newest):
+        return (), ()
+    query = select(CASES).where(CASES.c.bank == officer.bank, CASES.c.number.in_(numbers))
+    cases = snapshot.connection.execute(query.order_by(CASES.c.number.desc())).all()
+    hits = build_alert_views(snapshot, officer, list(newest.values())[::-1])
+    return hits, build_case_summaries(snapshot, officer, cases)

@@ -1,0 +1,148 @@
+"""The rules for clearing and confirming a hit, and for closing a case that has hits."""
+
+from dataclasses import replace
+
+from sqlalchemy import Connection, select
+
+from tallystick.network.wire.bank_directory import Banks
+from tallystick.network.wire.errors import Refused, bad_field_error
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.alerts import AlertSource, alert_id, decrypt_alert_details
+from tallystick.services.compliance.cases import freezes
+from tallystick.services.compliance.cases.store import CaseKey, EventKind, NewEvent
+from tallystick.services.compliance.cases.views import CaseOutcome
+from tallystick.services.compliance.screening.hits import (
+    Hit,
+    clear_hit,
+    confirm_hit,
+    load_hits,
+    record_first_approval,
+    requires_dual_approval_to_clear,
+)
+from tallystick.services.compliance.screening.releases import (
+    build_clearance,
+    revoke_unused_releases,
+)
+from tallystick.services.compliance.screening.signed_log import (
+    add_signature,
+    name_signer,
+    read_policy,
+)
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.database.visibility import Officer
+from tallystick.services.personal_data.vault import Vault
+
+
+def require_named_officer(banks: Banks, officer: Officer) -> None:
+    """Refuse the bank's own token, which its applications share and which names no person."""
+    if officer.name.rpartition("/")[2] == banks.name_of(officer.bank):
+        raise Refused(
+            RejectReason.FORBIDDEN,
+            "Your bank's application token cannot clear a hit, decline a freeze, return a payment "
+            "or waive a step. Use an officer's own token with the scopes compliance and read:own.",
+        )
+
+
+def decide_hit(
+    connection: Connection,
+    vault: Vault,
+    key: CaseKey,
+    event: NewEvent,
+    no_freeze_reason: str,
+    signature: str,
+    user: str,
+) -> list[NewEvent]:
+    """Clear or confirm the hit of the event's alert, and return the events to append."""
+    hit = _load_case_hits(connection, vault, key).get(event.alert)
+    if hit is None:
+        raise Refused(RejectReason.NOT_FOUND, f"Case {key.number} has no such sanctions hit.")
+    if event.kind is EventKind.HIT_CLEARED:
+        return [_approve_hit_clearance(connection, key.bank, hit, event, signature, user)]
+    should_freeze = not no_freeze_reason
+    if not should_freeze and hit.freeze_state == "done":
+        raise bad_field_error("The accounts are already frozen. Lift that on their controls page.")
+    # Confirming a customer again repeats a completed freeze, for example for a newer account.
+    may_freeze_again = hit.freeze_state == "done" and hit.party.role == "customer"
+    target_states = ("due", "done") if should_freeze else ("declined",)
+    is_repeated = hit.state == "confirmed" and hit.freeze_state in target_states
+    if is_repeated and not (may_freeze_again or hit.first_approver):
+        raise bad_field_error("The hit is already confirmed.")
+    confirm_hit(connection, key.bank, hit.id.hex(), event.time_ms, freeze=should_freeze)
+    revoke_unused_releases(connection, key.bank, build_clearance(hit).sentence)
+    if should_freeze:
+        return [event]
+    return [event, replace(event, kind=EventKind.FREEZE_DECLINED, text=no_freeze_reason)]
+
+
+def require_hits_decided(
+    connection: Connection, vault: Vault, key: CaseKey, outcome: CaseOutcome
+) -> None:
+    """Refuse to close a case that has an undecided hit, or whose hits contradict the outcome."""
+    states = {hit.state for hit in _load_case_hits(connection, vault, key).values()}
+    if "open" in states:
+        raise bad_field_error("Clear or confirm every sanctions hit before you close the case.")
+    if outcome is CaseOutcome.SANCTIONS_MATCH and "confirmed" not in states:
+        raise bad_field_error("This case has no confirmed hit. Choose another outcome.")
+    if outcome is CaseOutcome.FALSE_POSITIVE and "confirmed" in states:
+        raise bad_field_error("This case has a confirmed hit. Clear it, or choose another outcome.")
+
+
+def require_freezes_applied(snapshot: ReadSnapshot, vault: Vault, key: CaseKey) -> None:
+    """Refuse to close a case while a customer's freeze is neither applied nor declined."""
+    hits = {hit.id: hit for hit in _load_case_hits(snapshot.connection, vault, key).values()}
+    for hit in hits.values():
+        refusal = f" The ledger refused it with {hit.freeze_refusal}." if hit.freeze_refusal else ""
+        if hit.freeze_state == "lift" and refusal:
+            accounts = freezes.list_accounts_to_freeze(snapshot, vault, key.bank, hit)
+            if freezes.list_unfrozen_accounts(snapshot, key.bank, accounts) != accounts:
+                raise bad_field_error(
+                    f"The freeze of a cleared hit is not lifted.{refusal} Lift it on the account's "
+                    "controls page."
+                )
+        if hit.state == "confirmed" and hit.freeze_state not in ("done", "declined"):
+            accounts = freezes.list_accounts_to_freeze(snapshot, vault, key.bank, hit)
+            if unfrozen := freezes.list_unfrozen_accounts(snapshot, key.bank, accounts):
+                raise bad_field_error(
+                    f"Account {unfrozen[0].hex()} has a confirmed hit and is not frozen yet."
+                    f"{refusal} Wait for the fraud service, stop the account's debits on its "
+                    "controls page, or confirm the hit with a reason not to freeze."
+                )
+
+
+def _approve_hit_clearance(
+    connection: Connection, bank: int, hit: Hit, event: NewEvent, signature: str, user: str
+) -> NewEvent:
+    if hit.state == "cleared":
+        raise bad_field_error("The hit is already cleared.")
+    is_approved = True
+    if (policy := read_policy(connection, bank)).is_enforced:
+        release = build_clearance(hit)
+        is_approved = add_signature(connection, bank, release, signature)
+        event = replace(event, text=name_signer(policy, release, signature, user, event.text))
+    elif requires_dual_approval_to_clear(connection, bank):
+        if hit.first_approver == event.author:
+            raise bad_field_error(
+                "You have already approved clearing. A second officer must clear it."
+            )
+        is_approved = hit.first_approver is not None
+    if not is_approved:
+        record_first_approval(connection, hit.id, event.author or "")
+        return replace(event, kind=EventKind.CLEAR_APPROVED)
+    clear_hit(connection, bank, hit.id.hex(), event.time_ms)
+    return event
+
+
+def _load_case_hits(connection: Connection, vault: Vault, key: CaseKey) -> dict[str, Hit]:
+    """Return a case's sanctions hits by alert id, omitting erased ones."""
+    case_filter = ALERTS.c.bank == key.bank, ALERTS.c.case_number == key.number
+    rows = connection.execute(
+        select(ALERTS).where(*case_filter, ALERTS.c.source == AlertSource.SANCTIONS.value)
+    ).all()
+    hit_ids = {
+        alert_id(row.key): bytes.fromhex(details.hit)
+        for row, details in zip(rows, decrypt_alert_details(vault, rows), strict=True)
+        if details is not None and details.hit
+    }
+    hits = {hit.id: hit for hit in load_hits(connection, vault, key.bank, set(hit_ids.values()))}
+    return {alert: hits[hit_id] for alert, hit_id in hit_ids.items() if hit_id in hits}

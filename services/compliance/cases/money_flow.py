@@ -1,0 +1,132 @@
+"""Sums a customer's settled payments by counterparty, for the picture on the case page."""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from itertools import islice
+from typing import Final
+
+from tallystick.network.proofs.receipts import Status
+from tallystick.services.compliance.cases.views import AssetFlow, Counterparty, MoneyFlow
+from tallystick.services.compliance.holds import load_payments_at
+from tallystick.services.database.cursor import last_block_position
+from tallystick.services.database.payment_messages import MessageParty
+from tallystick.services.database.queries.customers import (
+    PENDING_MS_MAX,
+    BankCustomer,
+    CustomerEntry,
+    iter_customer_entries,
+)
+from tallystick.services.database.queries.name_lookup import assets_by_number, parties_by_number
+from tallystick.services.database.queries.payee_names import attach_payee_names
+from tallystick.services.database.queries.periods import find_first_position_from, find_height_at
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.visibility import Viewer
+
+ENTRIES_MAX: Final = 5_000
+"""Maximum number of entries summed per case. The newest are used."""
+COUNTERPARTIES_MAX: Final = 7
+"""Maximum number of rows per asset and direction. The last row groups the remaining accounts."""
+
+
+def compute_money_flow(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    customer: BankCustomer,
+    period_ms: tuple[int, int],
+    alerted_positions: Collection[int],
+    *,
+    by_account: bool = False,
+) -> MoneyFlow:
+    """Return a customer's money flow in a period, including both ends.
+
+    `alerted_positions` holds the ledger positions of the payments that raised an alert. With
+    `by_account`, all parties behind one ledger account are one counterparty.
+    """
+    from_ms, to_ms = period_ms
+    first = find_first_position_from(snapshot, from_ms)
+    last = last_block_position(find_height_at(snapshot, to_ms))
+    # The gateway accepts a payment before it settles, or afterwards if its message is late.
+    accepted_ms = from_ms - PENDING_MS_MAX, to_ms + PENDING_MS_MAX
+    entries = iter_customer_entries(snapshot, customer, period_ms, hub_period_ms=accepted_ms)
+    settled = (
+        entry
+        for entry in entries
+        if entry.status == Status.SETTLED and first <= entry.position <= last
+    )
+    rows = sorted(islice(settled, ENTRIES_MAX + 1), key=lambda row: -row.position)
+    is_partial, rows = len(rows) > ENTRIES_MAX, rows[:ENTRIES_MAX]
+    if by_account:
+        rows = [row._replace(counterparty=None) for row in rows]
+    flows = summarize_flows(snapshot, viewer, rows, alerted_positions)
+    return MoneyFlow(
+        *period_ms, flows, tuple(dict.fromkeys(row.position for row in rows)), is_partial
+    )
+
+
+def summarize_flows(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    rows: Sequence[CustomerEntry],
+    alerted_positions: Collection[int] = (),
+) -> tuple[AssetFlow, ...]:
+    """Sum settled payments, given newest first, by asset, direction and counterparty."""
+    groups = defaultdict[tuple[int, bool], dict[object, list[CustomerEntry]]](dict)
+    internal_totals: dict[int, int] = defaultdict(int)
+    for row in rows:
+        if row.is_internal:
+            internal_totals[row.asset] += row.amount_minor
+        else:
+            groups[row.asset, row.is_incoming].setdefault(row.counterparty or row.other, []).append(
+                row
+            )
+
+    def summarize(asset: int, is_incoming: bool) -> tuple[Counterparty, ...]:
+        entries = groups[asset, is_incoming].values()
+        return _summarize_counterparties(snapshot, viewer, entries, alerted_positions)
+
+    flows = [
+        AssetFlow(asset, summarize(number, True), summarize(number, False), internal_totals[number])
+        for number, asset in assets_by_number(snapshot, (row.asset for row in rows)).items()
+    ]
+    return tuple(sorted(flows, key=_count_payments, reverse=True))
+
+
+def _count_payments(flow: AssetFlow) -> int:
+    return sum(counterparty.payments for counterparty in (*flow.received, *flow.sent))
+
+
+def _summarize_counterparties(
+    snapshot: ReadSnapshot,
+    viewer: Viewer,
+    groups: Collection[Sequence[CustomerEntry]],
+    alerted_positions: Collection[int],
+) -> tuple[Counterparty, ...]:
+    """Return the totals of the largest counterparties, with all others merged into one row."""
+
+    def total(rows: Sequence[CustomerEntry]) -> int:
+        return sum(row.amount_minor for row in rows)
+
+    def has_alert(rows: Sequence[CustomerEntry]) -> bool:
+        return any(row.position in alerted_positions for row in rows)
+
+    # A counterparty with an alert keeps its own row even if its total is small.
+    ranked = sorted(groups, key=lambda rows: (not has_alert(rows), -total(rows)))
+    count = len(ranked) if len(ranked) <= COUNTERPARTIES_MAX else COUNTERPARTIES_MAX - 1
+    top = sorted(ranked[:count], key=total, reverse=True)
+    parties = parties_by_number(snapshot, (rows[0].other for rows in top))
+    parties = attach_payee_names(snapshot, viewer, parties)
+    positions = {rows[0].position for rows in top if rows[0].counterparty}
+    payments = load_payments_at(snapshot, viewer, positions)
+    summaries = []
+    for rows in top:
+        newest = rows[0]
+        named = MessageParty("", "", "") if newest.counterparty else None
+        if (payment := payments.get(newest.position)) and (message := payment.message):
+            named = message.debtor if newest.is_incoming else message.creditor
+        party = None if newest.other is None else parties[newest.other]
+        summaries.append(Counterparty(party, total(rows), len(rows), 1, has_alert(rows), named))
+    if rest := [row for rows in ranked[count:] for row in rows]:
+        summaries.append(
+            Counterparty(None, total(rest), len(rest), len(ranked) - count, has_alert(rest))
+        )
+    return tuple(summaries)

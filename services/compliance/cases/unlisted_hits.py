@@ -1,0 +1,93 @@
+"""Opens hits that no list entry has caused, such as for a credit that could not be screened.
+
+Officers decide them like any other hit, so the amount is blocked, and is then released or returned.
+"""
+
+from dataclasses import replace
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+from sqlalchemy import Connection, update
+
+from tallystick.network.proofs.uetr_ids import parse_uetr_id
+from tallystick.services.compliance.alerts import (
+    AlertDetails,
+    AlertSide,
+    AlertSource,
+    NewAlert,
+    raise_alerts,
+)
+from tallystick.services.compliance.screening import hits
+from tallystick.services.compliance.screening.requests import inbound_message_key
+from tallystick.services.compliance.screening.stopped_payments import stop_payment
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.tables.screening import REQUESTS
+from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic, change_rows
+
+UNAPPLIED: Final = "unapplied credit"
+"""The role of the party in the hit of such a credit."""
+NO_MESSAGE: Final = "Credit without a message"
+"""The title of the alert, by which reports also recognize the credit."""
+NO_MESSAGE_REASON: Final = (
+    "No ISO 20022 message fits this credit, so its debtor was not screened. Ask the payer's bank."
+)
+
+
+class Credit(NamedTuple):
+    """What one of a bank's accounts has received in one payment and asset."""
+
+    bank: int
+    position: int
+    payer: bytes
+    blocked: hits.BlockedPayment
+
+
+def hold_credit(
+    connection: Connection, vault: Vault, credit: Credit, title: str, reason: str
+) -> None:
+    """Raise an alert about a credit, once per title. If the bank holds back hits, also open a hit
+    that withholds its message and blocks its amount.
+    """
+    bank, position, payer, blocked = credit
+    key, now_ms = f"{title} {blocked.digest.hex()}", blocked.attested_ms
+    payment = blocked.payer, AlertSide.INCOMING, position, blocked.digest
+    alert = NewAlert(AlertSource.RULE, bank, key, title, now_ms, *payment, AlertDetails((reason,)))
+    if not hits.holds_back_hits(connection, bank):
+        raise_alerts(connection, [alert])
+        return
+    lock_access_log_head(connection, bank)
+    uetr_id, hit_id = parse_uetr_id(blocked.payment), derive_hit_id(title, blocked.digest)
+    name = f"Payment {uetr_id.uetr if uetr_id else blocked.payment.hex()}"
+    details = AlertDetails((reason,), screened_name=name, hit=hit_id.hex())
+    if not hits.load_hits(connection, vault, bank, [hit_id]):
+        party = hits.ScreenedParty(name, UNAPPLIED)
+        hits.add_hit(connection, vault, bank, party, (), now_ms, hit_id)
+        hits.add_blocked_payment(connection, hit_id, blocked)
+        stop_payment(connection, bank, blocked, payer)
+        request = update(REQUESTS).filter_by(key=inbound_message_key(payer, blocked.payment))
+        change_rows(connection, Topic.REQUESTS, request.values(is_screened=False, is_clear=None))
+        alert = replace(alert, source=AlertSource.SANCTIONS, details=details)
+        raise_alerts(connection, [alert], vault)
+
+
+def derive_hit_id(title: str, digest: bytes) -> bytes:
+    """Return the id of a credit's hit. It freezes no account, so it never reaches the ledger."""
+    return sha256(title.encode() + digest).digest()[: hits.ID_BYTES]
+
+
+def raise_hit_alert(
+    connection: Connection,
+    vault: Vault,
+    bank: int,
+    hit: hits.Hit,
+    title: str,
+    reason: str,
+    now_ms: int,
+) -> None:
+    """Put a hit into an open case, with the reason why officers must decide it."""
+    party, key = hit.party, f"{hit.id.hex()} {title} {now_ms}"
+    details = AlertDetails((reason,), party.facts, party.display_name, hit.id.hex())
+    account = party.account if party.role == "customer" else None
+    alert = NewAlert(AlertSource.SANCTIONS, bank, key, title, now_ms, account, details=details)
+    raise_alerts(connection, [replace(alert, subject_marks=party.marks)], vault)

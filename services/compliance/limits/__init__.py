@@ -1,0 +1,1 @@
+"""The findings of limit rows, and replays of past payments under proposed limits."""

@@ -1,0 +1,86 @@
+"""Suspends the decisions that let money move, because a restore may have lost their reversal."""
+
+from typing import Final
+
+from msgspec import structs
+from sqlalchemy import Connection, case, delete, func, insert, select, update
+
+from tallystick.services.compliance.cases.unlisted_hits import UNAPPLIED, raise_hit_alert
+from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES, load_hits
+from tallystick.services.compliance.screening.lists import mark_lists_for_reimport
+from tallystick.services.compliance.screening.releases import void_signatures
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.store.approvals import decrypt_approvals, save_approvals
+from tallystick.services.database.tables.cases import HEADS
+from tallystick.services.database.tables.restores import IDENTITY, RESTORES
+from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, STOPPED
+from tallystick.services.database.tables.user_data import APPROVALS
+from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic, announce, change_rows
+
+APPROVAL_WARNING: Final = (
+    "The database was restored, and a decline may have been lost. Ask the other approvers first."
+)
+_HIT_WARNING: Final = (
+    "This hit was cleared, but the database was restored, and a later decision may have been lost."
+)
+
+
+def read_restored_ms(connection: Connection) -> int:
+    """Return the time of the latest restore, or 0."""
+    return connection.scalar(select(func.max(RESTORES.c.restored_ms))) or 0
+
+
+def lock_decisions(connection: Connection) -> None:
+    """Make every bank's decisions wait until the transaction ends."""
+    for institution in sorted(connection.scalars(select(HEADS.c.institution))):
+        lock_access_log_head(connection, institution)
+
+
+def reopen_decisions(connection: Connection, vault: Vault, now_ms: int) -> None:
+    """Record a restore. Lists must then be imported, hits cleared and returns ordered again."""
+    lock_decisions(connection)
+    now_ms = max(now_ms, read_restored_ms(connection) + 1)
+    connection.execute(insert(RESTORES), {"restored_ms": now_ms})
+    connection.execute(delete(IDENTITY))
+    mark_lists_for_reimport(connection)
+    change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES)
+    connection.execute(update(REQUESTS).filter_by(commitment=None).values(is_screened=False))
+    connection.execute(update(HITS).values(first_approver=None))
+    for bank in connection.scalars(select(HITS.c.bank).distinct()).all():
+        _reopen_cleared_hits(connection, vault, bank, now_ms)
+    connection.execute(update(STOPPED).values(due_ms=0, approved_action=None, first_approver=None))
+    is_returning = STOPPED.c.state.in_(("returning", "return_due", "return_sent"))
+    connection.execute(update(STOPPED).where(is_returning).values(state="held"))
+    void_signatures(connection)
+    _restart_open_approvals(connection, vault, now_ms)
+    announce(connection, Topic.RECORDS)
+
+
+def _reopen_cleared_hits(connection: Connection, vault: Vault, bank: int, now_ms: int) -> None:
+    ids = connection.scalars(select(HITS.c.id).filter_by(bank=bank, state="cleared")).all()
+    hits = load_hits(connection, vault, bank, ids)
+    unerased_people = vault.filter_not_erased(hit.person for hit in hits)
+    held_digests = select(STOPPED.c.digest).filter_by(state="held")
+    held = set(connection.scalars(select(BLOCKED.c.hit).where(BLOCKED.c.digest.in_(held_digests))))
+    freeze_state = case((HITS.c.freeze_state == "lift", "done"))  # which keeps the freeze
+    reopening = update(HITS).values(state="open", freeze_state=freeze_state)
+    for hit in hits:
+        if hit.person in unerased_people and (hit.party.role != UNAPPLIED or hit.id in held):
+            connection.execute(reopening.filter_by(id=hit.id))
+            title = "Reopened after a restore"
+            raise_hit_alert(connection, vault, bank, hit, title, _HIT_WARNING, now_ms)
+
+
+def _restart_open_approvals(connection: Connection, vault: Vault, now_ms: int) -> None:
+    """Keep only the preparers' signatures, and warn the approvers.
+
+    Declining would report a payment as failed that may have been approved and paid since.
+    """
+    rows = connection.execute(select(APPROVALS).where(APPROVALS.c.open_until_ms > now_ms)).all()
+    if rows:
+        approvals = [
+            approval.with_step(structs.replace(approval.signing_steps[0], reason=APPROVAL_WARNING))
+            for approval in decrypt_approvals(vault, rows)
+        ]
+        save_approvals(connection, vault, approvals)

@@ -1,0 +1,141 @@
+"""Detects that the database has gone back in time without `books restore`.
+
+Every decision, import and freeze extends a bank's access log, which is a hash chain. Each service
+remembers the chains' heads outside the database, and reopens the decisions if one is missing. A
+failover that loses no entry therefore stops no payment.
+"""
+
+from contextlib import suppress
+from datetime import UTC, datetime
+from pathlib import Path
+
+import msgspec
+import structlog
+from sqlalchemy import Connection, delete, select, text
+from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy.exc import DBAPIError
+
+from tallystick.common.atomic_files import write_output
+from tallystick.common.clock import unix_ms
+from tallystick.common.errors import OperationalError
+from tallystick.services.compliance.cases.unlisted_hits import raise_hit_alert
+from tallystick.services.compliance.restores import reopening
+from tallystick.services.compliance.screening.hits import ANY_ACCOUNT, ScreenedParty, add_hit
+from tallystick.services.compliance.screening.lists import LOST_FREEZE
+from tallystick.services.database.tables.cases import ACCESS_LOG, HEADS
+from tallystick.services.database.tables.restores import IDENTITY
+from tallystick.services.database.tables.screening import HITS
+from tallystick.services.personal_data.vault import Vault
+from tallystick.services.sql.changes import Topic
+from tallystick.services.sql.connections import Database, PostgresDatabase, write_when_reachable
+
+log = structlog.get_logger("tallystick.books")
+
+
+class _SeenState(msgspec.Struct, frozen=True):
+    restored_ms: int = 0
+    heads: frozenset[tuple[int, int, bytes]] = frozenset()
+    """The institution, number and hash of each access log's last entry."""
+    freezes: frozenset[tuple[bytes, int, int]] = frozenset()
+    """The hit id, bank and time of each freeze of a hub's customer, which the ledger lacks."""
+
+
+class RestoreWitness:
+    """One service's memory of the database. A file that cannot be written is only logged."""
+
+    def __init__(
+        self, database: Database, vault: Vault, path: Path, checks_server: bool = False
+    ) -> None:
+        """With `checks_server`, PostgreSQL's own traces of a restore count too."""
+        self._database, self._vault, self._path = database, vault, path
+        self._checks_server = checks_server
+        self._seen: _SeenState | None = None
+        self.restored_ms = 0
+        """The time of the latest restore, or 0."""
+        with suppress(OSError, msgspec.DecodeError):
+            self._seen = msgspec.json.decode(path.read_bytes(), type=_SeenState)
+
+    async def start(self) -> None:
+        """Check the migrated database now, and before each new connection is used."""
+        await write_when_reachable(self._database, self.check)
+        if isinstance(self._database, PostgresDatabase):
+            self._database.check_continuity = self.check
+
+    async def run(self) -> None:
+        """Follow the changes of other processes until cancelled."""
+        changes = self._database.watch(Topic.RECORDS)
+        while True:
+            with suppress(OperationalError):  # the service's other tasks report it
+                await self._database.write(self.check)
+            await changes.wait(interval_s=0.2)
+
+    def check(self, connection: Connection) -> None:
+        """Reopen the decisions if the database has lost any, or else remember its state."""
+        seen = self._seen or _SeenState()
+        self.restored_ms = restored_ms = reopening.read_restored_ms(connection)
+        query = select(*HEADS.c["institution", "entries", "hash"]).where(HEADS.c.entries > 0)
+        heads = frozenset(map(tuple, connection.execute(query)))
+        has_lost = not all(_has_entry(connection, *head) for head in seen.heads - heads)
+        is_other_server = self._checks_server and self._has_server_changed(connection)
+        if has_lost or is_other_server or restored_ms < seen.restored_ms:
+            reopening.lock_decisions(connection)
+            has_lost_freezes = self._report_lost_freezes(connection, seen)
+            is_known = reopening.read_restored_ms(connection) > seen.restored_ms
+            if has_lost_freezes or is_other_server or not is_known:
+                log.error("the database has gone back in time; run `tallystick bank check`")
+                self.restored_ms = max(unix_ms(), seen.restored_ms + 1)
+                reopening.reopen_decisions(connection, self._vault, self.restored_ms)
+                return  # the loss is forgotten only once a later check finds this committed
+        if self._seen is None or (restored_ms, heads) != (seen.restored_ms, seen.heads):
+            query = select(*HITS.c["id", "bank", "found_ms"]).where(HITS.c.state != "cleared")
+            freezes = connection.execute(
+                query.where(HITS.c.account.in_((ANY_ACCOUNT, LOST_FREEZE)))
+            )
+            if self._seen not in (None, seen):  # a concurrent check may have read a later state
+                self.check(connection)
+            else:
+                self._remember(_SeenState(restored_ms, heads, frozenset(map(tuple, freezes))))
+
+    def _remember(self, state: _SeenState) -> None:
+        self._seen = state
+        try:
+            self._path.parent.mkdir(mode=0o700, exist_ok=True)
+            write_output(self._path, msgspec.json.encode(state), private=True)
+        except OSError as error:
+            log.debug("cannot save the heads of the access logs", why=str(error))
+
+    def _report_lost_freezes(self, connection: Connection, seen: _SeenState) -> bool:
+        """Open a hit in place of each lost freeze, and return whether there was one."""
+        stored_ids = set(connection.scalars(select(HITS.c.id)))
+        lost_freezes = [freeze for freeze in seen.freezes if freeze[0] not in stored_ids]
+        for hit_id, bank, frozen_ms in lost_freezes:
+            name = f"Customer frozen at {datetime.fromtimestamp(frozen_ms / 1_000, UTC):%F %T} UTC"
+            party = ScreenedParty(name, "lost freeze")
+            hit = add_hit(connection, self._vault, bank, party, (), frozen_ms, hit_id)
+            connection.execute(HITS.update().filter_by(id=hit_id).values(account=LOST_FREEZE))
+            reason = "Freeze the customer again, clear this hit, and then import the lists."
+            title = "Freeze lost in a restore"
+            raise_hit_alert(connection, self._vault, bank, hit, title, reason, unix_ms())
+        return bool(lost_freezes)
+
+    def _has_server_changed(self, connection: Connection) -> bool:
+        """Return whether the tables were loaded from a dump, or whether a standby or a base backup
+        was promoted and this service remembers nothing to compare it with.
+        """
+        if connection.dialect.name != "postgresql":
+            return False
+        table_id, timeline = connection.scalar(text("SELECT 'restores'::regclass::oid::text")), ""
+        with suppress(DBAPIError), connection.begin_nested():  # not every provider exposes its WAL
+            timeline = connection.scalar(text("SELECT pg_walfile_name(pg_current_wal_lsn())"))[:8]
+        identity, stored = f"{table_id} {timeline}", connection.scalar(select(IDENTITY))
+        if stored == identity:
+            return False
+        reopening.lock_decisions(connection)  # in the order of `reopen_decisions`, or they deadlock
+        connection.execute(delete(IDENTITY))
+        connection.execute(insert(IDENTITY).values([identity]).on_conflict_do_nothing())
+        return stored is not None and (self._seen is None or stored.split()[0] != table_id)
+
+
+def _has_entry(connection: Connection, institution: int, number: int, entry_hash: bytes) -> bool:
+    query = select(ACCESS_LOG.c.hash).filter_by(institution=institution, number=number)
+    return bool(connection.scalar(query) == entry_hash)

@@ -1,0 +1,389 @@
+"""Stores sanctions screening hits and the reviewer's decisions on them.
+
+A hit is one party's name with the list entries that it matched. A decision covers exactly that
+party, that name and those versions of the entries. Anything else is a new hit.
+"""
+
+from collections.abc import Collection, Iterable, Sequence
+from os import urandom
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+from msgspec import Struct
+from sqlalchemy import ColumnElement, Connection, bindparam, case, func, insert, select, update
+
+from tallystick.common.errors import OperationalError
+from tallystick.network.wire.errors import Refused
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.screening.signed_log import read_policy
+from tallystick.services.database.store.access_log import (
+    OPERATOR_AUTHOR,
+    Access,
+    AccessAction,
+    append_access_log_entry,
+    lock_access_log_head,
+)
+from tallystick.services.database.tables.screening import BLOCKED, HITS, REQUESTS, SETTINGS, STOPPED
+from tallystick.services.personal_data.identifiers import fold_text, name_identifier
+from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.batches import batched
+from tallystick.services.sql.changes import Topic, announce, change_rows
+
+HitState = Literal["open", "cleared", "confirmed"]
+FreezeState = Literal["due", "done", "declined", "lift"]
+"""The freeze of a confirmed hit's accounts. With "lift", the decision was reversed."""
+NextStep = Literal["review", "release", "seize"]
+ID_BYTES: Final = 16
+REMITTANCE_TEXT: Final = "remittance text"
+"""The role of a message's free text in a screening request, and of a name that was found in it."""
+FROZEN_CUSTOMER: Final = "frozen customer"
+"""The role in a hit that records a freeze (`cases.customer_freezes`). The party's `identifiers` are
+the marks of all the customer's accounts.
+"""
+ANY_ACCOUNT: Final = b""
+"""The `account` column of such a hit, by which it is read with the hits on a batch's accounts."""
+
+RESCREEN_MESSAGES: Final = (
+    update(REQUESTS)
+    .where(REQUESTS.c.commitment.is_not(None), REQUESTS.c.is_clear.is_not(False))
+    .values(is_screened=False, is_clear=None)
+)
+"""Discards the clear results of undelivered messages. It also locks the unscreened ones, so that a
+screening in progress ends either before this transaction or with knowledge of it.
+"""
+_IS_UNCLEARED: Final = HITS.c.state != "cleared"
+_UNCLEARED_IDS: Final = select(HITS.c.id).where(
+    _IS_UNCLEARED,
+    HITS.c.bank == bindparam("bank"),
+    HITS.c.account.in_(bindparam("accounts", expanding=True)),
+)
+"""Every screened batch runs this query, which usually finds nothing, so it is built only once."""
+
+
+class ScreenedParty(Struct, frozen=True):
+    """A person, organization or bank as the bank knows it."""
+
+    name: str
+    """Empty if only an identifier is known. `mark` is then set."""
+    role: str
+    """Where the name appears, such as `customer`, `payee` or `ultimate creditor`."""
+    mark: str = ""
+    """The identifier that tells namesakes apart (`personal_data.identifiers`), if there is one."""
+    identifiers: tuple[str, ...] = ()
+    """BICs, LEIs and IBANs."""
+    birth_date: str = ""
+    account: bytes | None = None
+    """The party's own ledger account. None if it shares a bank's account."""
+    party_type: str = ""
+    """`person` or `organization`, if the bank's directory states it."""
+    country: str = ""
+    """An ISO 3166 code, if the bank's directory states it."""
+    locations: tuple[str, ...] = ()
+    """The countries of the party's address, residence, IBAN and BIC in a payment message."""
+
+    @property
+    def display_name(self) -> str:
+        """The name, or an identifier if the party has none."""
+        return next(filter(None, (self.name, *self.identifiers)), self.role)
+
+    @property
+    def facts(self) -> tuple[tuple[str, str], ...]:
+        """What the bank knows about the party besides its name, as labelled values."""
+        facts = (
+            ("Role", self.role),
+            ("Type", self.party_type),
+            ("Identifiers", ", ".join(self.identifiers)),
+            ("Date of birth", self.birth_date),
+            ("Country", ", ".join(dict.fromkeys(filter(None, (self.country, *self.locations))))),
+        )
+        return tuple(fact for fact in facts if fact[1])
+
+    @property
+    def marks(self) -> tuple[str, ...]:
+        """The identifiers of the data subject."""
+        return tuple(filter(None, (self.name and name_identifier(self.name), self.mark)))
+
+    @property
+    def identity(self) -> tuple[str, str, str]:
+        """What must be equal for a decision on one party to apply to another."""
+        return fold_text(self.name), self.mark, self.birth_date
+
+
+class ListMatch(Struct, frozen=True):
+    """A list entry as it was when it matched, and why it matched."""
+
+    list_name: str
+    entry_id: str
+    fingerprint: bytes
+    listed_name: str
+    score: int
+    """From 0 to 100."""
+    reasons: tuple[str, ...]
+    details: tuple[tuple[str, str], ...]
+    """Labelled facts about the entry, such as its dates of birth."""
+
+    @property
+    def key(self) -> tuple[str, bytes]:
+        """Identifies this version of the entry."""
+        return self.list_name, self.fingerprint
+
+
+FREEZE_MATCH: Final = ListMatch(
+    "frozen customers", "freeze", b"", "Frozen by your bank", 100, ("the account is frozen",), ()
+)
+
+
+class Hit(NamedTuple):
+    """A stored hit."""
+
+    id: bytes
+    person: PersonId
+    state: HitState
+    found_ms: int
+    party: ScreenedParty
+    matches: tuple[ListMatch, ...]
+    freeze_state: FreezeState | None = None
+    first_approver: str | None = None
+    """The pseudonym of the first of two officers who must clear it."""
+    freeze_refusal: str | None = None
+
+
+class BlockedPayment(NamedTuple):
+    """A payment for which a hit was attested."""
+
+    digest: bytes
+    payer: bytes
+    payment: bytes
+    """The payment's id."""
+    asset: str
+    amount_minor: int
+    attested_ms: int
+
+
+_CONTENT: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, tuple[ListMatch, ...]])
+
+
+def clear_hit(connection: Connection, bank: int, hit: str, now_ms: int) -> None:
+    """Record that a hit is a false positive, so that it stops no further payment.
+
+    Its freeze is lifted. Amounts that are already blocked stay blocked until they are released on
+    the ledger. Raises `Refused` (NOT_FOUND) if the bank has no such hit.
+    """
+    freeze_state = case((HITS.c.freeze_state.in_(("due", "done", "lift")), "lift"))
+    _set_hit_state(connection, bank, hit, "cleared", now_ms, freeze_state)
+
+
+def confirm_hit(
+    connection: Connection, bank: int, hit: str, now_ms: int, *, freeze: bool = True
+) -> None:
+    """Record that a hit is a true match, so that it stops payments for as long as it is listed.
+
+    With `freeze`, the fraud service freezes the party's accounts at the bank. Raises `Refused`
+    (NOT_FOUND) if the bank has no such hit.
+    """
+    _set_hit_state(connection, bank, hit, "confirmed", now_ms, "due" if freeze else "declined")
+    # The hit may have been cleared before.
+    change_rows(connection, Topic.SCREENED, RESCREEN_MESSAGES.filter_by(bank=bank))
+
+
+def record_first_approval(connection: Connection, hit: bytes, officer: str) -> None:
+    """Record the pseudonym of the first of two officers who clear a hit."""
+    connection.execute(update(HITS).filter_by(id=hit).values(first_approver=officer))
+    announce(connection, Topic.RECORDS)
+
+
+def requires_dual_approval_to_clear(connection: Connection, bank: int) -> bool:
+    """Return whether two officers must clear each of the bank's hits."""
+    return bool(connection.scalar(select(SETTINGS.c.dual_clearing).filter_by(bank=bank)))
+
+
+def set_dual_approval_to_clear(
+    connection: Connection, bank: int, is_required: bool, now_ms: int
+) -> None:
+    """Set whether two officers must clear each of the bank's hits, and log the change."""
+    lock_access_log_head(connection, bank)
+    subject = f"dual clearing of hits: {'on' if is_required else 'off'}"
+    append_access_log_entry(
+        connection, Access(bank, now_ms, OPERATOR_AUTHOR, AccessAction.CHANGE, subject)
+    )
+    update_settings(connection, bank, dual_clearing=is_required)
+
+
+def holds_back_hits(connection: Connection, bank: int) -> bool:
+    """Return whether the bank's gateway screens incoming payments before it delivers them."""
+    return bool(connection.scalar(select(SETTINGS.c.holds_back_hits).filter_by(bank=bank)))
+
+
+def update_settings(connection: Connection, /, bank: int, **values: bool) -> None:
+    """Change some of a bank's columns of `SETTINGS`. With signed decisions, none can be false."""
+    if not all(values.values()) and read_policy(connection, bank).is_enforced:
+        raise OperationalError(
+            "dual clearing and hold_back_hits cannot be off until two reviewers have signed the "
+            "removal of four_eyes from bank.toml"
+        )
+    if not connection.execute(update(SETTINGS).filter_by(bank=bank).values(**values)).rowcount:
+        connection.execute(insert(SETTINGS), {"bank": bank, "dual_clearing": False, **values})
+    announce(connection, Topic.RECORDS)
+
+
+def load_hits(connection: Connection, vault: Vault, bank: int, ids: Collection[bytes]) -> list[Hit]:
+    """Return a bank's hits with these ids, omitting erased ones."""
+    return _read_hits(connection, vault, (HITS.c.id.in_(batch) for batch in batched(ids)), bank)
+
+
+def load_hits_for_people(
+    connection: Connection, vault: Vault, bank: int | None, people: Collection[PersonId]
+) -> list[Hit]:
+    """Return the hits on these people, at one bank or at all."""
+    return _read_hits(
+        connection, vault, (HITS.c.person.in_(batch) for batch in batched(people)), bank
+    )
+
+
+def list_uncleared_hits(
+    connection: Connection, vault: Vault, bank: int, accounts: Collection[bytes] | None = None
+) -> list[Hit]:
+    """Return a bank's open and confirmed hits, optionally only those on these ledger accounts."""
+    if accounts is None:
+        return _read_hits(connection, vault, [_IS_UNCLEARED], bank)
+    ids = find_uncleared_hit_ids(connection, bank, accounts)
+    return load_hits(connection, vault, bank, ids) if ids else []
+
+
+def find_uncleared_hit_ids(
+    connection: Connection, bank: int, accounts: Collection[bytes]
+) -> set[bytes]:
+    """Return the ids of a bank's open and confirmed hits on these ledger accounts."""
+    return {
+        hit_id
+        for batch in batched(accounts)
+        for hit_id in connection.scalars(_UNCLEARED_IDS, {"bank": bank, "accounts": batch})
+    }
+
+
+def count_hits(connection: Connection, bank: int) -> dict[str, int]:
+    query = select(HITS.c.state, func.count()).filter_by(bank=bank).group_by(HITS.c.state)
+    counts_by_state = {state: count for state, count in connection.execute(query)}  # noqa: C416  # rows are not pairs to mypy
+    return {state: counts_by_state.get(state, 0) for state in ("open", "cleared", "confirmed")}
+
+
+def count_reopened_hits(connection: Connection, bank: int) -> int:
+    """Return the number of open hits that were cleared before a restore, and so keep that time."""
+    is_reopened = HITS.c.bank == bank, HITS.c.state == "open", HITS.c.decided_ms.is_not(None)
+    return connection.scalar(select(func.count()).where(*is_reopened)) or 0
+
+
+def add_hit(
+    connection: Connection,
+    vault: Vault,
+    bank: int,
+    party: ScreenedParty,
+    matches: Sequence[ListMatch],
+    now_ms: int,
+    hit_id: bytes = b"",
+) -> Hit:
+    """Store a new, open hit."""
+    hit = Hit(
+        id=hit_id or urandom(ID_BYTES),
+        person=vault.get_or_create_person(*party.marks),
+        state="open",
+        found_ms=now_ms,
+        party=party,
+        matches=tuple(matches),
+    )
+    account = ANY_ACCOUNT if party.role == FROZEN_CUSTOMER else party.account
+    row = {"id": hit.id, "bank": bank, "account": account, "found_ms": now_ms}
+    connection.execute(insert(HITS), row | {"state": hit.state} | _encrypt_hit(vault, hit))
+    announce(connection, Topic.RECORDS)
+    return hit
+
+
+def reassign_hit(connection: Connection, vault: Vault, hit: Hit, person: PersonId) -> None:
+    """Re-encrypt a hit under another data subject's key."""
+    values = _encrypt_hit(vault, hit._replace(person=person))
+    connection.execute(update(HITS).filter_by(id=hit.id).values(values))
+    announce(connection, Topic.RECORDS)
+
+
+def link_account(connection: Connection, vault: Vault, hit: Hit, account: bytes) -> None:
+    """Record the ledger account of a party that was first seen without one."""
+    linked_hit = hit._replace(party=msgspec.structs.replace(hit.party, account=account))
+    values = _encrypt_hit(vault, linked_hit) | {"account": account}
+    connection.execute(update(HITS).filter_by(id=hit.id).values(values))
+    announce(connection, Topic.RECORDS)
+
+
+def add_blocked_payment(connection: Connection, hit: bytes, payment: BlockedPayment) -> bool:
+    """Record that a hit was found in a payment, and return whether that is new."""
+    query = select(BLOCKED.c.hit).filter_by(hit=hit, digest=payment.digest)
+    if is_new := connection.scalar(query) is None:
+        connection.execute(insert(BLOCKED), payment._asdict() | {"hit": hit})
+    return is_new
+
+
+def _set_hit_state(
+    connection: Connection, bank: int, hit: str, state: HitState, now_ms: int, freeze_state: object
+) -> None:
+    try:
+        hit_id = bytes.fromhex(hit)
+    except ValueError:
+        hit_id = b""
+    statement = update(HITS).filter_by(id=hit_id, bank=bank)
+    statement = statement.values(
+        state=state,
+        decided_ms=now_ms,
+        freeze_state=freeze_state,
+        first_approver=None,
+        freeze_refusal=None,
+    )
+    if not change_rows(connection, Topic.RECORDS, statement):
+        raise Refused(RejectReason.NOT_FOUND, "Your bank has no screening hit with this id.")
+    # Each of the hit's payments is checked again, and approvals of the earlier decision are void.
+    digests = select(BLOCKED.c.digest).filter_by(hit=hit_id)
+    payments = update(STOPPED).where(STOPPED.c.digest.in_(digests))
+    connection.execute(
+        payments.values(due_ms=0, is_waived=False, approved_action=None, first_approver=None)
+    )
+
+
+def _encrypt_hit(vault: Vault, hit: Hit) -> dict[str, bytes]:
+    content = msgspec.msgpack.encode((hit.party, hit.matches))
+    return {
+        "person": hit.person,
+        "sealed": vault.encrypt([hit.person], content, _hit_associated_data(hit.id)),
+    }
+
+
+def _read_hits(
+    connection: Connection,
+    vault: Vault,
+    conditions: Iterable[ColumnElement[bool]],
+    bank: int | None,
+) -> list[Hit]:
+    """Return the decrypted hits that meet any of the conditions, oldest first."""
+    statement = select(HITS) if bank is None else select(HITS).filter_by(bank=bank)
+    rows = [
+        row for condition in conditions for row in connection.execute(statement.where(condition))
+    ]
+    rows.sort(key=lambda row: (row.found_ms, row.id))
+    contents = vault.decrypt_many(
+        ([row.person], row.sealed, _hit_associated_data(row.id)) for row in rows
+    )
+    return [
+        Hit(
+            row.id,
+            row.person,
+            row.state,
+            row.found_ms,
+            *_CONTENT.decode(content),
+            row.freeze_state,
+            row.first_approver,
+            row.freeze_refusal,
+        )
+        for row, content in zip(rows, contents, strict=True)
+        if content is not None
+    ]
+
+
+def _hit_associated_data(hit_id: bytes) -> str:
+    return f"screening hit {hit_id.hex()}"

@@ -1,0 +1,174 @@
+"""Stores each bank's screening log (`policy`), and the proposals that wait for signatures."""
+
+import re
+from contextlib import suppress
+from copy import copy
+from hashlib import sha256
+from typing import Final, NamedTuple
+
+import msgspec
+from sqlalchemy import Connection, delete, insert, inspect, select
+
+from tallystick.network.wire.errors import Refused, bad_field_error
+from tallystick.network.wire.keys import normalize_low_s
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.compliance.screening.policy import (
+    Change,
+    Entry,
+    Policy,
+    Release,
+    get_subject,
+)
+from tallystick.services.database.store.access_log import lock_access_log_head
+from tallystick.services.database.tables.screening import LOG, PROPOSALS
+from tallystick.services.sql.changes import Topic, announce
+from tallystick.wallet.core.screening_statements import compute_change_id
+
+_VERIFIED: Final[dict[int, Policy]] = {}
+"""Each bank's latest valid state. It is reused only while the stored log has its last hash."""
+
+
+class SignatureRequired(Refused):
+    """A decision was valid, but came without a signature on `statement`."""
+
+    def __init__(self, statement: str) -> None:
+        super().__init__(RejectReason.BAD_FIELD, "Sign this decision with your reviewer's key.")
+        self.statement = statement
+
+
+class Proposal(NamedTuple):
+    """A change that waits for the reviewers."""
+
+    id: str
+    statement: str
+    signed_by: list[str]
+    change: Change
+
+
+def read_policy(connection: Connection, bank: int) -> Policy:
+    """Return the verified state of a bank's log. The caller must not modify it."""
+    if not inspect(connection).has_table(LOG.name):  # a command can precede the migration
+        return Policy()
+    policy = _VERIFIED.get(bank, Policy())
+    head_query = select(LOG.c.hash).filter_by(bank=bank, number=policy.length)
+    if policy.length and connection.scalar(head_query) != policy.head:
+        policy = Policy()
+    query = select(LOG).filter_by(bank=bank).where(LOG.c.number > policy.length)
+    if rows := connection.execute(query.order_by(LOG.c.number)).all():
+        policy = Policy(*map(copy, msgspec.structs.astuple(policy)))
+        for row in rows:
+            try:
+                if row.number != policy.length + 1:
+                    raise ValueError("follows a gap")
+                policy.append(row.content)
+            except (ValueError, msgspec.DecodeError) as error:
+                return Policy(error=f"entry {row.number} is invalid ({error})")
+        _VERIFIED[bank] = policy
+    return policy
+
+
+def lock_policy(connection: Connection, bank: int) -> Policy:
+    """Return `read_policy`, which no other transaction can change until this one ends."""
+    lock_access_log_head(connection, bank)
+    return read_policy(connection, bank)
+
+
+def append_entry(connection: Connection, bank: int, change: Change, *signatures: bytes) -> None:
+    """Append a change that has the signatures that it needs."""
+    policy = lock_policy(connection, bank)
+    content = msgspec.msgpack.encode(Entry(change, list(signatures), policy.head))
+    row = {"bank": bank, "number": policy.length + 1, "hash": sha256(content).hexdigest()}
+    connection.execute(insert(LOG), row | {"content": content})
+    announce(connection, Topic.RECORDS)
+
+
+def request_change(connection: Connection, bank: int, change: Change) -> bool:
+    """Return True if a change may be made now, and log it. Otherwise propose it.
+
+    An invalid log accepts anything, because no payment is clear until reviewers replace it.
+    """
+    policy = lock_policy(connection, bank)
+    if not policy.settings.four_eyes:
+        return True
+    signatures = withdraw_proposal(connection, bank, get_subject(change))
+    if policy.needs_signatures(change):
+        _store_proposal(connection, bank, Entry(change, signatures))
+        return False
+    append_entry(connection, bank, change)
+    return True
+
+
+def add_signature(connection: Connection, bank: int, change: Change, signature: str) -> bool:
+    """Record a reviewer's signature, in hex. If it is the second, log the change and return True.
+
+    Raises:
+        Refused: The signature is missing, invalid or repeated. The caller must roll back.
+    """
+    policy = lock_policy(connection, bank)
+    if policy.error:
+        raise bad_field_error("The screening log is invalid. Ask the operator to run bank setup.")
+    if not signature:
+        raise SignatureRequired(policy.build_statement(change))
+    if not (signer := _find_signer(policy, change, signature)):
+        raise bad_field_error(
+            "The signature is not a reviewer's, or the decision has changed since you read it. "
+            "Sign again with the key that bank.toml lists for you."
+        )
+    stored = withdraw_proposal(connection, bank, get_subject(change))
+    earlier = policy.find_signers(Entry(change, stored))
+    if signer.keys() & earlier.keys():
+        raise bad_field_error("This key has already signed. A second officer must sign too.")
+    if earlier:
+        append_entry(connection, bank, change, *earlier.values(), *signer.values())
+    else:
+        _store_proposal(connection, bank, Entry(change, [*signer.values()]))
+    return bool(earlier)
+
+
+def name_signer(policy: Policy, change: Change, signature: str, user: str, text: str) -> str:
+    """Return a text for the audit trail, which names the signer if another user submitted it."""
+    keys = _find_signer(policy, change, signature) if signature else {}
+    words = re.findall(r"\w+", user.rpartition("/")[2].casefold())
+    for name, key in policy.reviewers.items():
+        if key in keys and re.findall(r"\w+", name.casefold()) != words:
+            return f"(Signed with the key of {name}.) {text}"
+    return text
+
+
+def list_proposals(connection: Connection, bank: int) -> list[Proposal]:
+    """Return the proposed changes of lists and settings. Hits are decided in their cases."""
+    policy, proposals = read_policy(connection, bank), []
+    for entry in _load_proposals(connection, bank) if policy.settings.four_eyes else ():
+        if policy.needs_signatures(entry.change) and not isinstance(entry.change, Release):
+            statement, keys = policy.build_statement(entry.change), policy.find_signers(entry)
+            names = [name for name, key in policy.reviewers.items() if key in keys]
+            proposals.append(Proposal(compute_change_id(statement), statement, names, entry.change))
+    return proposals
+
+
+def withdraw_proposal(connection: Connection, bank: int, subject: str) -> list[bytes]:
+    """Delete the proposal on a subject, if there is one, and return its signatures."""
+    entries = _load_proposals(connection, bank, subject=subject)
+    connection.execute(delete(PROPOSALS).filter_by(bank=bank, subject=subject))
+    return entries[0].signatures if entries else []
+
+
+def _find_signer(policy: Policy, change: Change, signature: str) -> dict[bytes, bytes]:
+    with suppress(ValueError):
+        raw = normalize_low_s(bytes.fromhex(signature.removeprefix("0x"))[:64])
+        return policy.find_signers(Entry(change, [raw]))
+    return {}
+
+
+def _load_proposals(connection: Connection, bank: int, **filters: str) -> list[Entry]:
+    query = select(PROPOSALS.c.content).filter_by(bank=bank, **filters)
+    entries = []
+    for content in connection.scalars(query.order_by(PROPOSALS.c.subject)):
+        with suppress(msgspec.DecodeError):  # it is replaced when it is proposed again
+            entries.append(msgspec.msgpack.decode(content, type=Entry))
+    return entries
+
+
+def _store_proposal(connection: Connection, bank: int, entry: Entry) -> None:
+    row = {"bank": bank, "subject": get_subject(entry.change)}
+    connection.execute(insert(PROPOSALS), row | {"content": msgspec.msgpack.encode(entry)})

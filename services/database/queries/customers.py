@@ -1,0 +1,281 @@
+"""Identifies a bank's customers, and lists their payments.
+
+A customer has ledger accounts, or accounts at the bank's payment hub, or both. The hub's payments
+pass through an account that many customers share, so only `customer_payments` says whose they are.
+A customer's key is one of their ledger accounts, or the vault's id for one of their hub accounts.
+"""
+
+from collections.abc import Collection, Iterator
+from heapq import merge
+from typing import Any, Final, NamedTuple
+
+from sqlalchemy import ColumnElement, Select, select, tuple_
+
+from tallystick.common.time_units import DAY_MS
+from tallystick.network.proofs.receipts import INTERIM_STATUSES, Cause, Status
+from tallystick.network.wire.reason_codes import RejectReason
+from tallystick.services.database.cursor import last_block_position
+from tallystick.services.database.queries.bank_accounts import list_pooled_accounts
+from tallystick.services.database.queries.index_ranges import (
+    entry_join_condition,
+    list_assets_with_entries,
+    payer_entry_condition,
+)
+from tallystick.services.database.queries.name_lookup import (
+    load_parties_by_account,
+    lookup_account_number,
+)
+from tallystick.services.database.queries.periods import (
+    find_first_position_from,
+    find_height_at,
+    height_expression,
+)
+from tallystick.services.database.queries.row_mapping import fetch_hold_outcomes
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.store.customer_payments import (
+    CUSTOMER_PAYMENTS,
+    CustomerName,
+    CustomerPayment,
+    decrypt_customer_name,
+    load_customer_payments,
+)
+from tallystick.services.database.tables.ledger import NO_ASSET, id_suffix
+from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, ledger_account_identifier
+from tallystick.services.personal_data.payee_directory import find_entries
+from tallystick.services.personal_data.payee_entry import Payee
+from tallystick.services.personal_data.person_keys import ID_BYTES
+
+PENDING_MS_MAX: Final = 14 * DAY_MS
+"""The longest that a gateway's payment can wait for an approval, and then on the ledger."""
+END_MS: Final = 2**62
+NAMES_MAX: Final = 50
+"""The number of a customer's newest payments that are searched for their name."""
+BATCH_SIZES: Final = 200, 500
+"""The number of rows in the first read of an index range, and in each later one."""
+
+
+class BankCustomer(NamedTuple):
+    """Everything under which a bank's records know one customer."""
+
+    bank: int
+    accounts: tuple[bytes, ...]
+    people: tuple[bytes, ...] = ()
+    """The vault's ids for the customer's hub accounts, and then for their ledger accounts."""
+    entries: tuple[Payee, ...] = ()
+    """The customer's entries in the payee directory."""
+
+
+class CustomerEntry(NamedTuple):
+    """The customer's side of a payment's latest outcome. Accounts and assets are numbers."""
+
+    time_ms: int
+    """When the gateway accepted a payment of the hub, and otherwise the block time."""
+    position: int
+    leg: int
+    id: bytes
+    asset: int
+    amount_minor: int
+    status: int
+    reason: int
+    is_incoming: bool
+    other: int | None
+    counterparty: bytes | None
+    """The party that the message names behind `other`. If it is erased, the payment's id."""
+    is_internal: bool = False
+    """Whether `other` is the customer's own account."""
+
+    @property
+    def is_held_for_review(self) -> bool:
+        """Whether the payment waits for a reviewer, and not for a capture or a counterparty."""
+        awaited = RejectReason.AWAITING_CAPTURE.number, RejectReason.AWAITING_COUNTERPARTY.number
+        return self.status == Status.HELD and self.reason not in awaited
+
+
+def list_customer_accounts(snapshot: ReadSnapshot, account: bytes) -> tuple[bytes, ...]:
+    """Return the given account and its customer's other accounts at the same bank."""
+    links = snapshot.tables.controls.customers.c
+    link_rows = snapshot.connection.execute(
+        select(links.bank, links.customer).filter_by(account=account)
+    )
+    if (link := link_rows.first()) is None:
+        return (account,)
+    linked_accounts = select(links.account).filter_by(bank=link.bank, customer=link.customer)
+    other_accounts = linked_accounts.where(links.account != account).order_by(
+        links.position, links.account
+    )
+    return account, *snapshot.connection.scalars(other_accounts)
+
+
+def load_customer(snapshot: ReadSnapshot, bank: int, key: bytes) -> BankCustomer:
+    """Return the customer with this key. Only the bank's own directory and links join accounts."""
+    vault, is_person = snapshot.vault, len(key) == ID_BYTES
+
+    def find_payees(marks: Collection[str]) -> list[Payee]:
+        matches = find_entries(snapshot.connection, vault, bank, marks) if vault else {}
+        return [entry.payee for entries in matches.values() for entry in entries]
+
+    marks = vault.list_own_identifiers(key) if vault and is_person else []
+    payees = find_payees([mark for mark in marks if not mark.startswith((NAME, ACCOUNT))])
+    accounts: tuple[bytes, ...] = ()
+    for account in [payee.account for payee in payees] if is_person else [key]:
+        owner = load_parties_by_account(snapshot, [account]).get(account)
+        pooled = list_pooled_accounts(snapshot, bank)
+        if owner and owner.participant == bank and account not in pooled:
+            accounts = tuple(sorted({*list_customer_accounts(snapshot, account)} - pooled))
+    account_marks = list(map(ledger_account_identifier, accounts))
+    payees = list(dict.fromkeys(payees + find_payees(account_marks)))
+    marks = [mark for payee in payees for mark in payee.unique_identifiers] + marks + account_marks
+    people = dict.fromkeys(vault.find_own_ids(marks) if vault else ())
+    return BankCustomer(bank, accounts, tuple(people), tuple(payees))
+
+
+def find_hub_name(snapshot: ReadSnapshot, bank: int, person: bytes) -> CustomerName | None:
+    """Return a hub customer's name and account, or None if the person has no payment as one.
+
+    Another bank wrote the name in an incoming message, so a recent outgoing one is preferred.
+    """
+    query = select(CUSTOMER_PAYMENTS).filter_by(person=person, bank=bank)
+    query = query.order_by(CUSTOMER_PAYMENTS.c.time_ms.desc()).limit(NAMES_MAX)
+    rows = snapshot.connection.execute(query).all()
+    if not rows or snapshot.vault is None:
+        return None
+    row = min(rows, key=lambda row: row.sender is not None)
+    return decrypt_customer_name(snapshot.vault, CustomerPayment(*row))
+
+
+def iter_customer_entries(
+    snapshot: ReadSnapshot,
+    customer: BankCustomer,
+    period_ms: tuple[int, int] = (0, END_MS),
+    *,
+    only_outgoing: bool = False,
+    hub_period_ms: tuple[int, int] | None = None,
+) -> Iterator[CustomerEntry]:
+    """Yield a customer's payments whose `time_ms` is in a period (inclusive), newest first.
+
+    Rows are read as they are consumed, so the caller bounds the cost. `hub_period_ms` is another
+    period for the hub's payments.
+    """
+    first_ms, last_ms = hub_period_ms or period_ms
+    columns = CUSTOMER_PAYMENTS.c
+    ranges = [columns.person == person for person in customer.people]
+    ranges += [
+        (columns.account == account) & columns.person.not_in(customer.people)
+        for account in customer.accounts
+    ]
+    query = select(*columns["id", "payer", "sender", "amount_minor", "time_ms", "counterparty"])
+    query = query.where(columns.bank == customer.bank, columns.time_ms >= first_ms)
+    if only_outgoing:
+        query = query.where(columns.sender.is_(None))
+    own = [lookup_account_number(snapshot, account) for account in customer.accounts]
+    sources = [
+        _iter_hub_entries(snapshot, customer.bank, query.where(condition), last_ms, own)
+        for condition in ranges
+    ]
+    if own:
+        entries = snapshot.tables.entries.c
+        last = min(
+            last_block_position(find_height_at(snapshot, period_ms[1])), snapshot.last_position
+        )
+        scope = entries.position >= find_first_position_from(snapshot, period_ms[0])
+        scope = scope & payer_entry_condition(snapshot) if only_outgoing else scope
+        for account in own:
+            for asset in sorted({*list_assets_with_entries(snapshot, account)} - {NO_ASSET}):
+                condition = scope & (entries.account == account) & (entries.asset == asset)
+                sources.append(_iter_ledger_entries(snapshot, customer.bank, condition, last, own))
+    return merge(*sources, key=lambda entry: -entry.time_ms)
+
+
+def _iter_batches(
+    snapshot: ReadSnapshot, query: Select[*tuple[Any, ...]], order: tuple[str, str], last: int
+) -> Iterator[list[Any]]:
+    """Yield a query's rows in descending order of two columns, the first being at most `last`."""
+    major, minor = (query.selected_columns[name] for name in order)
+    query = query.order_by(major.desc(), minor.desc())
+    remaining, size = major <= last, BATCH_SIZES[0]
+    while rows := list(snapshot.connection.execute(query.where(remaining).limit(size))):
+        yield rows
+        if len(rows) < size:
+            return
+        cursor = tuple(getattr(rows[-1], name) for name in order)
+        remaining, size = (major <= cursor[0]) & (tuple_(major, minor) < cursor), BATCH_SIZES[1]
+
+
+def _select_outcomes(snapshot: ReadSnapshot) -> Select[*tuple[Any, ...]]:
+    """Select the fields of `CustomerEntry` from `leg` to `reason`, and both accounts."""
+    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+    return select(
+        *payments["leg", "id", "asset", "amount_minor", "status", "reason", "payer", "payee"],
+        select(accounts.account).where(accounts.number == payments.payer).label("payer_id"),
+    ).where(payments.amount_minor.is_not(None))
+
+
+def _iter_hub_entries(
+    snapshot: ReadSnapshot,
+    bank: int,
+    query: Select[*tuple[Any, ...]],
+    last_ms: int,
+    own: Collection[int],
+) -> Iterator[CustomerEntry]:
+    """Yield the gateway's payments that have an outcome, except those of the `own` accounts."""
+    payments, accounts = snapshot.tables.payments.c, snapshot.tables.accounts.c
+    payee_bank = select(accounts.participant).where(accounts.number == payments.payee)
+    outcome_query = _select_outcomes(snapshot).add_columns(
+        payments.position, payments.cause, payee_bank.label("payee_bank")
+    )
+    for rows in _iter_batches(snapshot, query, ("time_ms", "id"), last_ms):
+        has_id = payments.id_end.in_([id_suffix(row.id) for row in rows])
+        candidates = snapshot.connection.execute(outcome_query.where(has_id))
+        outcomes = {
+            (outcome.id, outcome.payer_id): outcome
+            for outcome in sorted(candidates, key=_rank_outcome)
+            if outcome.position <= snapshot.last_position
+        }
+        for payment_id, payer, sender, amount_minor, time_ms, counterparty in rows:
+            if (outcome := outcomes.get((payment_id, payer))) is None:
+                continue
+            account, other = outcome.payer, outcome.payee
+            if is_incoming := sender is not None:
+                account, other = other, account
+                terms = outcome.status, outcome.payee_bank, outcome.amount_minor
+                if terms != (Status.SETTLED, bank, amount_minor):
+                    continue
+            if account not in own:
+                side = is_incoming, other, counterparty or payment_id, other in own
+                yield CustomerEntry._make((time_ms, outcome.position, *outcome[:6], *side))
+
+
+def _rank_outcome(row: Any) -> tuple[bool, bool, bool, int]:
+    """Sort the outcomes of one id so that the payment's own is last, and not a duplicate's."""
+    has_ended = row.cause != Cause.TRANSACTION
+    return row.status == Status.SETTLED, has_ended, row.status in INTERIM_STATUSES, row.position
+
+
+def _iter_ledger_entries(
+    snapshot: ReadSnapshot,
+    bank: int,
+    condition: ColumnElement[bool],
+    last: int,
+    own: Collection[int],
+) -> Iterator[CustomerEntry]:
+    """Yield a range of `entries`. A payment between the `own` accounts appears only as outgoing."""
+    tables = snapshot.tables
+    entries, blocks = tables.entries.c, tables.blocks.c
+    time_ms = select(blocks.time_ms).where(blocks.height == height_expression(entries.position))
+    query = (
+        _select_outcomes(snapshot)
+        .add_columns(*entries["position", "side", "other"], time_ms.label("time_ms"))
+        .join_from(tables.entries, tables.payments, entry_join_condition(snapshot))
+    )
+    for rows in _iter_batches(snapshot, query.where(condition), ("position", "side"), last):
+        holds = fetch_hold_outcomes(snapshot, rows)
+        messages = load_customer_payments(snapshot.connection, {row.id for row in rows})
+        for row in rows:
+            is_incoming, hold, party = bool(row.side % 2), holds.get(row.position), None
+            if (hold and hold.ended) or (is_incoming and row.other in own):
+                continue
+            if (message := messages.get((row.id, row.payer_id))) and message.bank == bank:
+                is_from_own_hub = is_incoming and message.sender is None
+                party = (message.person if is_from_own_hub else message.counterparty) or row.id
+            side = is_incoming, row.other, party, row.other in own
+            yield CustomerEntry._make((row.time_ms or 0, row.position, *row[:6], *side))

@@ -1,0 +1,96 @@
+"""Adds payee names from a bank's directory to the web pages and exports that its staff see.
+
+Streams, webhooks and API responses never include names, because data that has left the books
+service cannot be erased.
+"""
+
+import re
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from typing import Final, TypeVar
+
+from tallystick.services.database.queries.bank_accounts import (
+    derive_root_account,
+    get_role_holders,
+    get_settlement_accounts,
+    list_blocked_funds_accounts,
+)
+from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.view_models import Party
+from tallystick.services.database.visibility import Viewer, get_user_name
+from tallystick.services.personal_data.payee_directory import find_entries, find_payee_names
+from tallystick.services.personal_data.payee_entry import parse_payee_query
+
+K = TypeVar("K")
+
+BLOCKED_FUNDS: Final = "Blocked funds"
+
+
+def with_payee_names(snapshot: ReadSnapshot) -> ReadSnapshot:
+    """Return a copy of the database snapshot that adds payee names to query results, for display to
+    bank staff.
+    """
+    return replace(snapshot, includes_payee_names=True)
+
+
+def attach_payee_names(
+    snapshot: ReadSnapshot, viewer: Viewer, parties: Mapping[K, Party]
+) -> Mapping[K, Party]:
+    """Add names from the caller's payee directory to a set of accounts.
+
+    The accounts are returned unchanged unless the snapshot was created with `with_payee_names`.
+    """
+    bank, vault = viewer.staff_bank, snapshot.vault
+    if not snapshot.includes_payee_names or vault is None or bank is None or not parties:
+        return parties
+    accounts = {party.account for party in parties.values()}
+    names = find_payee_names(snapshot.connection, vault, bank, accounts)
+    if not names:
+        return parties
+    return {
+        number: replace(party, name=names.get(party.account, ""))
+        for number, party in parties.items()
+    }
+
+
+def load_account_names(
+    snapshot: ReadSnapshot, viewer: Viewer, accounts: Iterable[bytes]
+) -> dict[bytes, str]:
+    """Return what to call those accounts that are in the viewer's directory, such as customers and
+    reviewers, that are the viewer's bank's own, or that are settlement accounts.
+    """
+    parties = {account: Party(account, None, "") for account in accounts}
+    named_parties = attach_payee_names(snapshot, viewer, parties)
+    names = {account: party.name for account, party in named_parties.items() if party.name}
+    if viewer.staff_bank is not None:
+        for role, holder in get_role_holders(snapshot, viewer.staff_bank).items():
+            if holder in parties:
+                names.setdefault(holder, role.replace("-", " ").capitalize())
+        for account in parties.keys() & list_blocked_funds_accounts(snapshot, viewer):
+            names[account] = BLOCKED_FUNDS
+        for account in parties.keys() & {derive_root_account(snapshot.genesis, viewer.staff_bank)}:
+            names[account] = "Root account"
+    settlement_accounts = parties.keys() & get_settlement_accounts(snapshot).values()
+    return names | dict.fromkeys(settlement_accounts, "Settlement account")
+
+
+def find_payee_accounts(snapshot: ReadSnapshot, viewer: Viewer, text: str) -> Mapping[bytes, str]:
+    """Return the accounts and names of the payees that match a name, IBAN or account number."""
+    if snapshot.vault is None or (bank := viewer.staff_bank) is None:
+        return {}
+    marks = parse_payee_query(text).identifiers
+    matches = find_entries(snapshot.connection, snapshot.vault, bank, marks, ended=True)
+    payees = [entry.payee for entries in matches.values() for entry in entries]
+    return {payee.account: payee.name for payee in payees}
+
+
+def find_own_accounts(snapshot: ReadSnapshot, viewer: Viewer) -> set[bytes]:
+    """Return the accounts that the directory lists under the user's name, as it does a reviewer's.
+
+    `olga.berg@bank.example` also stands for Olga Berg. The result grants nothing.
+    """
+    name = get_user_name(viewer).rpartition("/")[2]  # without its identity provider
+    spellings = {name, re.sub("[._-]", " ", name.partition("@")[0])}
+    return {
+        account for text in spellings for account in find_payee_accounts(snapshot, viewer, text)
+    }

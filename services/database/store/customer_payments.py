@@ -1,0 +1,212 @@
+"""Records which of the bank's customers made or received each payment of its ISO 20022 gateway.
+
+The ledger shows only the account through which the gateway pays. The gateway writes a row before
+the payment can reach the ledger, so monitoring and backtests find the same customer for it.
+"""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from sqlalchemy import (
+    Boolean,
+    Column,
+    Connection,
+    Index,
+    LargeBinary,
+    String,
+    Table,
+    Text,
+    bindparam,
+    delete,
+    select,
+    tuple_,
+    update,
+)
+from sqlalchemy.dialects import postgresql, sqlite
+
+from tallystick.services.database.tables.ledger import Number
+from tallystick.services.database.tables.user_data import STORE_METADATA
+from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
+from tallystick.services.personal_data.vault import PersonId, Vault
+from tallystick.services.sql.batches import batched
+
+CUSTOMER_PAYMENTS: Final = Table(
+    "customer_payments",
+    STORE_METADATA,
+    Column("id", LargeBinary, primary_key=True),
+    Column("payer", LargeBinary, primary_key=True),
+    Column("bank", Number, nullable=False),
+    Column("sender", Number),
+    Column("asset", String(12), nullable=False),
+    Column("amount_minor", Number, nullable=False),
+    Column("time_ms", Number, nullable=False),
+    Column("person", LargeBinary),
+    Column("account", LargeBinary),
+    Column("customer_type", String(16)),
+    Column("counterparty", LargeBinary),
+    Column("sealed", LargeBinary),
+    Column("limit_action", String(8)),
+    Column("limit_reason", Text),
+    Column("is_counted", Boolean),
+)
+"""One row per payment, with the fields of `CustomerPayment`."""
+_COLUMNS: Final = CUSTOMER_PAYMENTS.c
+Index("customer_payments_person", _COLUMNS.person, _COLUMNS.time_ms)
+Index("customer_payments_account", _COLUMNS.account, _COLUMNS.time_ms)
+
+CUSTOMER_LIMITS: Final = Table(
+    "customer_limits",
+    STORE_METADATA,
+    Column("person", LargeBinary, primary_key=True),
+    Column("asset", Text, primary_key=True),
+    Column("per_payment", Number),
+    Column("per_day", Number),
+    Column("action", String(8), nullable=False),
+)
+"""A copy of the gateway's limits, for display. `person` is empty for a default."""
+
+_BY_IDS: Final = select(CUSTOMER_PAYMENTS).where(_COLUMNS.id.in_(bindparam("ids", expanding=True)))
+_INSERT_BY_DIALECT: Final = {
+    "sqlite": sqlite.insert(CUSTOMER_PAYMENTS).on_conflict_do_nothing(),
+    "postgresql": postgresql.insert(CUSTOMER_PAYMENTS).on_conflict_do_nothing(),
+}
+
+
+class CustomerName(NamedTuple):
+    """A customer as a message names them. Absent parts are empty."""
+
+    name: str
+    account: str
+    """The IBAN or account number."""
+
+
+class CustomerPayment(NamedTuple):
+    """A payment of the gateway, and the bank's own customer in it."""
+
+    id: bytes
+    payer: bytes
+    bank: int
+    """The gateway's bank."""
+    sender: int | None
+    """The bank that sent an incoming payment. None for an outgoing one."""
+    asset: str
+    amount_minor: int
+    time_ms: int
+    """When the gateway accepted the payment."""
+    person: PersonId | None = None
+    """The customer. None for a transfer between banks or a return, and after an erasure."""
+    account: bytes | None = None
+    """The customer's own ledger account, if the payee directory listed one at the time."""
+    customer_type: str | None = None
+    """`person` or `organization`, if the directory stated it."""
+    counterparty: PersonId | None = None
+    sealed: bytes | None = None
+    """The `CustomerName`, encrypted with the key of `person`. Empty after an erasure."""
+    limit_action: str | None = None
+    """`hold` or `reject` if the payment exceeds a customer limit."""
+    limit_reason: str | None = None
+    """The limit and the observed amount, for compliance officers."""
+    is_counted: bool | None = None
+    """Whether it counts towards the customer's limits although its message has been erased."""
+
+    @property
+    def key(self) -> tuple[bytes, bytes]:
+        """The payment's id and payer."""
+        return self.id, self.payer
+
+    @property
+    def has_erased_party(self) -> bool:
+        had_parties = self.sealed is not None or not self.id.startswith(b"pacs")
+        return had_parties and self.counterparty is None
+
+
+def add_customer_payments(connection: Connection, payments: Sequence[CustomerPayment]) -> None:
+    """Store those of these payments that have no row yet."""
+    if rows := [payment._asdict() for payment in payments]:
+        connection.execute(_INSERT_BY_DIALECT[connection.dialect.name], rows)
+
+
+def load_customer_payments(
+    connection: Connection, ids: Iterable[bytes]
+) -> dict[tuple[bytes, bytes], CustomerPayment]:
+    """Return the payments that have these ids, by id and payer."""
+    return {
+        (row.id, row.payer): CustomerPayment(*row)
+        for batch in batched(ids)
+        for row in connection.execute(_BY_IDS, {"ids": batch})
+    }
+
+
+def load_hub_customers(
+    connection: Connection, bank: int | None, ids: Iterable[bytes]
+) -> dict[tuple[bytes, bytes], PersonId]:
+    """Return a bank's own customer in the payments that have these ids, by id and payer."""
+    rows = {} if bank is None else load_customer_payments(connection, ids)
+    return {key: row.person for key, row in rows.items() if row.person and row.bank == bank}
+
+
+def delete_incoming_payments(connection: Connection, keys: Sequence[tuple[bytes, int]]) -> None:
+    """Delete the rows of announced payments that never settled, given their ids and senders."""
+    if keys:
+        has_id = _COLUMNS.id.in_([payment_id for payment_id, _ in keys])
+        has_key = tuple_(_COLUMNS.id, _COLUMNS.sender).in_(keys)
+        connection.execute(delete(CUSTOMER_PAYMENTS).where(has_id, has_key))
+
+
+def encrypt_customer_names(
+    vault: Vault, names: Iterable[tuple[PersonId, bytes, CustomerName]]
+) -> list[bytes]:
+    """Return the `sealed` field for each person, payment id and name."""
+    return vault.encrypt_many(
+        ([person], msgspec.msgpack.encode(name), _associated_data(payment_id))
+        for person, payment_id, name in names
+    )
+
+
+def decrypt_customer_name(vault: Vault, payment: CustomerPayment) -> CustomerName | None:
+    """Return a payment's customer, or None if it has none or they have been erased."""
+    if payment.person is None or payment.sealed is None:
+        return None
+    content = vault.open([payment.person], payment.sealed, _associated_data(payment.id))
+    return None if content is None else msgspec.msgpack.decode(content, type=CustomerName)
+
+
+def _associated_data(payment_id: bytes) -> str:
+    return f"customer payment {payment_id.hex()}"
+
+
+def _iter_subject_records(
+    connection: Connection, vault: Vault, subject: DataSubject
+) -> Iterator[Record]:
+    """Yield a customer's payments. The results of limits are omitted, like all AML findings."""
+    query = select(CUSTOMER_PAYMENTS).where(_COLUMNS.person.in_(subject.ids))
+    for row in connection.execute(query.order_by(_COLUMNS.time_ms, _COLUMNS.id)).all():
+        payment = CustomerPayment(*row)
+        if (customer := decrypt_customer_name(vault, payment)) is not None:
+            fields = {
+                "payment": payment.id.hex(),
+                "direction": "outgoing" if payment.sender is None else "incoming",
+                "asset": payment.asset,
+                "amount_minor": str(payment.amount_minor),
+            }
+            yield Record(payment.time_ms, fields | customer._asdict())
+
+
+def _erase_subject(connection: Connection, subject: DataSubject) -> int:
+    """Remove a person from their payments. The rest of a row stays, because monitoring would
+    otherwise count the payment for the account through which the gateway pays.
+    """
+    statement = update(CUSTOMER_PAYMENTS)
+    personal_fields = CustomerPayment._field_defaults | {"sealed": b""}
+    is_customer = _COLUMNS.person.in_(subject.ids)
+    count = connection.execute(statement.where(is_customer).values(personal_fields)).rowcount
+    for name, values in (("counterparty", subject.ids), ("account", subject.accounts)):
+        connection.execute(statement.where(_COLUMNS[name].in_(values)).values({name: None}))
+    connection.execute(delete(CUSTOMER_LIMITS).where(CUSTOMER_LIMITS.c.person.in_(subject.ids)))
+    return count
+
+
+CUSTOMER_PAYMENT_RECORDS: Final = RecordKind(
+    "customer payments", _iter_subject_records, _erase_subject
+)

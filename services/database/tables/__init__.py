@@ -1,0 +1,1 @@
+"""The definitions of every service's tables."""

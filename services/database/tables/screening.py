@@ -1,0 +1,193 @@
+"""Tables of sanctions screening: lists, hits, and the names in ISO 20022 payments.
+
+Screened names, and the list entries that they match, are encrypted under their data subjects' keys.
+"""
+
+from typing import Final
+
+from sqlalchemy import Boolean, Column, Index, LargeBinary, String, Table
+
+from tallystick.services.database.tables.ledger import Number
+from tallystick.services.database.tables.user_data import STORE_METADATA
+
+LIST_NAME_MAX: Final = 40
+
+LISTS: Final = Table(
+    "screening_lists",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("name", String(LIST_NAME_MAX), primary_key=True),
+    Column("version", Number, primary_key=True, autoincrement=False),
+    Column("digest", LargeBinary, nullable=False),
+    Column("entries", Number, nullable=False),
+    Column("names", Number, nullable=False),
+    Column("published", String(10), nullable=False),
+    Column("imported_ms", Number, nullable=False),
+    Column("checked_ms", Number, nullable=False),
+    Column("ended_ms", Number),
+    Column("content", LargeBinary),
+)
+"""Every version of each bank's lists.
+
+`checked_ms` is the latest import that had this content, or 0 after a restore. Only the version in
+force has `content` and no `ended_ms`.
+"""
+
+HITS: Final = Table(
+    "screening_hits",
+    STORE_METADATA,
+    Column("id", LargeBinary, primary_key=True),
+    Column("bank", Number, nullable=False),
+    Column("person", LargeBinary, nullable=False),
+    Column("account", LargeBinary),
+    Column("state", String(16), nullable=False),
+    Column("found_ms", Number, nullable=False),
+    Column("decided_ms", Number),
+    Column("sealed", LargeBinary, nullable=False),
+    Column("freeze_state", String(16)),
+    Column("first_approver", String(160)),
+    Column("freeze_refusal", String(64)),
+    Column("freeze_until_ms", Number),
+)
+"""A party's matches that are reviewed together. The case history records who decided, and why.
+
+`account` is the party's own ledger account, if it has one. `freeze_state` is a
+`hits.FreezeState`. `first_approver` is the pseudonym of an officer who wants to clear the hit.
+`freeze_refusal` is the reason code with which the ledger last rejected the freeze or its lifting.
+`freeze_until_ms` is the latest deadline of such a transaction whose outcome is unknown.
+"""
+Index("screening_hits_person", HITS.c.person)
+Index("screening_hits_account", HITS.c.bank, HITS.c.account)
+
+BLOCKED: Final = Table(
+    "screening_blocked",
+    STORE_METADATA,
+    Column("hit", LargeBinary, primary_key=True),
+    Column("digest", LargeBinary, primary_key=True),
+    Column("payer", LargeBinary, nullable=False),
+    Column("payment", LargeBinary, nullable=False),
+    Column("asset", String(12), nullable=False),
+    Column("amount_minor", Number, nullable=False),
+    Column("attested_ms", Number, nullable=False),
+)
+"""The payments in which the fraud service found a hit.
+
+`payment` is the payment's id. `payer` is the bank's own side, which is the payee of an incoming
+payment. A gateway payment that is not signed yet has its request's key as `digest`, and no amount.
+"""
+Index("screening_blocked_digest", BLOCKED.c.digest)
+Index("screening_blocked_payment", BLOCKED.c.payment)
+
+STOPPED: Final = Table(
+    "screening_stopped",
+    STORE_METADATA,
+    Column("digest", LargeBinary, primary_key=True),
+    Column("bank", Number, nullable=False),
+    Column("account", LargeBinary, nullable=False),
+    Column("payer", LargeBinary, nullable=False),
+    Column("payment", LargeBinary, nullable=False),
+    Column("asset", String(12), nullable=False),
+    Column("amount_minor", Number, nullable=False),
+    Column("stopped_ms", Number, nullable=False),
+    Column("state", String(16), nullable=False),
+    Column("due_ms", Number),
+    Column("sent_until_ms", Number, nullable=False),
+    Column("refusal", String(64), nullable=False),
+    Column("is_waived", Boolean, nullable=False),
+    Column("approved_action", String(16)),
+    Column("first_approver", String(160)),
+    Column("is_manual", Boolean),
+    Column("lacks_order", Boolean),
+)
+"""One row for each signed payment in `BLOCKED`, with the progress of its enforcement.
+
+- `account`: the bank's own side, on which the amount is blocked.
+- `state`: a `stopped_payments.PaymentState`.
+- `due_ms`: when the fraud service checks it next, or NULL if it waits for a decision.
+- `sent_until_ms`: the deadline of the latest block that may still reach the ledger.
+- `refusal`: the reason code with which the last step was refused, or empty.
+- `is_waived`: officers have recorded why the case can close without the outstanding step.
+- `approved_action`, `first_approver`: what the first of two officers approved, and their pseudonym.
+- `is_manual`: it was released without a message, to be credited by hand, so none is delivered.
+- `lacks_order`: its pending return was found on the ledger, and no order of officers is on record.
+"""
+Index("screening_stopped_due", STOPPED.c.due_ms)
+Index("screening_stopped_payment", STOPPED.c.payment)
+
+REQUESTS: Final = Table(
+    "screening_requests",
+    STORE_METADATA,
+    Column("key", LargeBinary, primary_key=True),
+    Column("bank", Number, nullable=False),
+    Column("account", LargeBinary, nullable=False),
+    Column("position", Number),
+    Column("people", LargeBinary, nullable=False),
+    Column("sealed", LargeBinary, nullable=False),
+    Column("is_screened", Boolean, nullable=False),
+    Column("until_ms", Number, nullable=False),
+    Column("commitment", LargeBinary),
+    Column("lists", LargeBinary),
+    Column("is_clear", Boolean),
+)
+"""The parties that an ISO 20022 payment names, passed from the gateway to the fraud service.
+
+`account` is the bank's own side of the payment. Only an incoming payment has a `position`. A row is
+deleted once it is screened and `until_ms` has passed.
+
+A message that must be screened before it is delivered has its `commitment`, and gets a `position`
+only when a hit holds it back. The gateway delivers it if it `is_clear` and `lists` is the digest of
+the current lists, and deletes the row in the same transaction.
+
+With lost names, `bank` is stored as `~bank` until a hit holds the message back. That hides the row
+from a fraud service of release 0.4.0, which would find it clear.
+"""
+Index("screening_requests_due", REQUESTS.c.is_screened, REQUESTS.c.until_ms)
+Index("screening_requests_commitment", REQUESTS.c.commitment)
+Index("screening_requests_clear", REQUESTS.c.is_clear, REQUESTS.c.position)
+
+PROGRESS: Final = Table(
+    "screening_progress",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("reported_ms", Number, nullable=False),
+    Column("lists", LargeBinary, nullable=False),
+    Column("screened", Number, nullable=False),
+    Column("completed_ms", Number),
+    Column("is_in_force", Boolean),
+)
+"""The fraud service's latest report on each bank's directory.
+
+`lists` is the digest of the lists that it uses. `screened` counts the entries of the current pass,
+and `completed_ms` is the end of the latest complete pass with these lists. `is_in_force` is whether
+every pending payment has been checked against them.
+"""
+
+SETTINGS: Final = Table(
+    "screening_settings",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("dual_clearing", Boolean, nullable=False),
+    Column("holds_back_hits", Boolean),
+)
+"""Each bank's settings. With `dual_clearing`, two officers must clear a hit. `holds_back_hits` is
+a copy of the gateway's setting `hold_back_hits`.
+"""
+
+LOG: Final = Table(
+    "screening_log",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("number", Number, primary_key=True, autoincrement=False),
+    Column("hash", String(64), nullable=False),
+    Column("content", LargeBinary, nullable=False),
+)
+"""Each bank's signed log. `content` is a `policy.Entry`, which names no screened party."""
+
+PROPOSALS: Final = Table(
+    "screening_proposals",
+    STORE_METADATA,
+    Column("bank", Number, primary_key=True, autoincrement=False),
+    Column("subject", String(80), primary_key=True),
+    Column("content", LargeBinary, nullable=False),
+)
+"""The entries that still lack a signature."""

@@ -1,0 +1,1 @@
+"""What every service needs to run: `books.toml`, its database, credentials and retries."""

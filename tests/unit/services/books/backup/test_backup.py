@@ -1,0 +1,337 @@
+"""The store and its keys are backed up and restored together, on both engines."""
+
+import asyncio
+import shutil
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from sqlalchemy import text
+
+from tallystick.cli.operator_support.record_kinds import KINDS
+from tallystick.common.errors import OperationalError
+from tallystick.services.books.backup import key_reconciliation
+from tallystick.services.books.backup.postgres_store import build_client_settings
+from tallystick.services.books.backup.stores import open_backup_store
+from tallystick.services.books.people.erasure import load_subject_data
+from tallystick.services.compliance.cases.filing import file_alerts
+from tallystick.services.compliance.screening import hits as screening_hits
+from tallystick.services.compliance.screening import lists as screening_lists
+from tallystick.services.database.store import notes
+from tallystick.services.fraud.screening.hit_alerts import Finding, record_findings
+from tallystick.services.personal_data.identifiers import ledger_account_identifier, name_identifier
+from tallystick.services.sql.connections import open_database
+from tests.books.customers import BANK_VIEWER
+from tests.unit.services.books.installation import Installation
+from tests.unit.services.fraud.screening.screening_bank import blocked_payments
+
+only_sqlite = pytest.mark.parametrize("url", ["sqlite"], indirect=True)
+only_postgresql = pytest.mark.parametrize("url", ["postgresql"], indirect=True)
+
+
+EVERYTHING = ["Mustermann, Miete", "Rückzahlung an Erika", "Gebühr Max"], []
+ONLY_MAX = ["Gebühr Max"], []
+
+
+@pytest.fixture
+async def site(url, tmp_path):
+    installation = Installation(url, tmp_path)
+    async with installation.running():
+        installation.backup = await asyncio.to_thread(installation.back_up)
+    return installation
+
+
+async def test_restore_keeps_later_erasures_and_holds(site):
+    await site.erase_erika()
+    async with site.running() as books:
+        books.keys.set_legal_hold(*books.keys.search_persons("Max Muster"), "a later case", 9)
+        await books.database.write_durably(
+            notes.add_note, books.keys, BANK_VIEWER, site.max.account, None, "later", 9
+        )
+        await books.database.write_durably(
+            lambda store: store.execute(text("CREATE TABLE later (a int)"))
+        )
+    result = await site.restore(site.backup)
+    assert (result.repaired.records, result.had_erasure_log) == (4, True)
+    assert await site.state() == ONLY_MAX
+    async with site.running() as books:
+        assert books.keys.search_persons("Erika Mustermann") == []
+        data = await load_subject_data(books, KINDS, *books.keys.search_persons("Max Muster"))
+        assert data.hold == ("a later case", 9)
+        assert [record.fields["note"] for record in data.records["notes"]] == ["Max rief an"]
+        await books.database.write_durably(
+            notes.add_note, books.keys, BANK_VIEWER, site.max.account, None, "new", 9
+        )
+        await books.database.write_durably(
+            lambda store: store.execute(text("CREATE TABLE later (a int)"))
+        )
+
+
+@pytest.mark.parametrize("lost", ["keys", "keys, store kept", "store", "both", "key backup"])
+async def test_erasures_are_reapplied_after_any_loss(site, server, lost):
+    ids = await site.erase_erika()
+    if lost in ("keys", "keys, store kept", "both"):
+        site.lose_keys()
+    if lost in ("store", "both"):
+        site.lose_store(server)
+    if lost == "key backup":
+        site.backup.keys_file.unlink()
+    erased_ids = ids if lost == "both" else ()
+    result = await site.restore(
+        site.backup, erased=erased_ids, keys_only=lost == "keys, store kept"
+    )
+    assert result.had_erasure_log == (lost != "both")
+    assert await site.state() == ONLY_MAX
+    with site.open_key_vault() as vault:
+        assert vault.filter_not_erased(ids) == set()
+
+
+async def test_manually_restored_store_raises_alert_and_is_repaired(site):
+    await site.erase_erika()
+    store = open_backup_store(site.url)
+    with store.require_offline():
+        store.replace(next(site.backup.folder.glob("books.*")))
+    assert await site.state() == (["Rückzahlung an Erika", "Gebühr Max"], ["erasures"])
+    async with site.running() as books:
+        assert not (await key_reconciliation.repair(books, KINDS, wait_s=0)).remaining
+    assert await site.state() == ONLY_MAX
+
+
+@only_sqlite
+async def test_manually_restored_keys_raise_alerts_until_discarded(site):
+    await site.erase_erika()
+    async with site.running() as books:
+        await books.database.write_durably(
+            notes.add_note, books.keys, BANK_VIEWER, bytes(20), None, "newcomer", 9
+        )
+    shutil.copy(site.backup.keys_file, site.folder / "people-keys.sqlite")
+    assert await site.state() == (["Gebühr Max"], ["erasures", "missing keys"])
+    async with site.running() as books:
+        (remaining,) = (await key_reconciliation.repair(books, KINDS, wait_s=0)).remaining
+        assert "lacks 1 of the keys" in remaining
+        assert books.keys.search_persons("Erika Mustermann") == []
+        result = await key_reconciliation.repair(books, KINDS, discard_unreadable=True, wait_s=0)
+        assert result.records == 1
+    assert await site.state() == ONLY_MAX
+
+
+@only_sqlite
+async def test_new_store_with_old_keys_alerts_and_is_restorable(site):
+    for path in site.folder.glob("books.sqlite*"):
+        path.unlink()
+    assert await site.state() == ([], ["new store"])
+    await site.restore(site.backup)
+    assert await site.state() == EVERYTHING
+
+
+@only_sqlite
+async def test_new_key_store_is_not_treated_as_erasure_log(site):
+    await site.erase_erika()
+    for path in site.folder.glob("*.sqlite*"):
+        path.unlink()
+    assert await site.state() == ([], []), "the service started before the restore"
+    moved_keys = site.backup.keys_file.rename(site.folder / "moved-keys")
+    with pytest.raises(OperationalError, match="--keys"):
+        await site.restore(site.backup)
+    assert not (await site.restore(site.backup, keys_file=moved_keys)).had_erasure_log
+
+
+@only_sqlite
+@pytest.mark.parametrize("newer_keys", ["merged into old keys", "current"])
+async def test_reapplied_erasure_does_not_affect_returning_customer(site, newer_keys):
+    ids = await site.erase_erika()
+    async with site.running() as books:
+        returning_customer = books.keys.get_or_create_person(
+            ledger_account_identifier(site.erika.account), name_identifier("Erika Neu")
+        )
+        books.keys.set_legal_hold(returning_customer, "a new case", 9)
+        await books.database.write_durably(
+            notes.add_note, books.keys, BANK_VIEWER, site.erika.account, None, "new", 9
+        )
+    newer_backup = site.back_up()
+    if newer_keys != "current":
+        shutil.copy(site.backup.keys_file, site.folder / "people-keys.sqlite")
+    result = await site.restore(newer_backup, keys_only=True, erased=ids)
+    assert not result.repaired.remaining
+    async with site.running() as books:
+        assert books.keys.search_persons("Erika Mustermann") == []
+        data = await load_subject_data(
+            books, KINDS, *books.keys.search_persons(site.erika.account.hex())
+        )
+        assert data.hold == ("a new case", 9)
+        assert [record.fields["note"] for record in data.records["notes"]] == ["new"]
+
+
+async def test_restore_is_refused_while_store_is_open(site, monkeypatch):
+    for engine in ("sqlite", "postgres"):
+        monkeypatch.setattr(f"tallystick.services.books.backup.{engine}_store.IDLE_WAIT_S", 0)
+    async with site.running():
+        with pytest.raises(OperationalError, match="in use"):
+            await site.restore(site.backup)
+    assert await site.state() == EVERYTHING
+
+
+@pytest.mark.parametrize("file", ["store", "keys"])
+async def test_damaged_backup_changes_nothing(site, file):
+    path = site.backup.keys_file if file == "keys" else next(site.backup.folder.glob("books.*"))
+    path.write_bytes(path.read_bytes()[:-1])
+    with pytest.raises(OperationalError, match="checksum"):
+        await site.restore(site.backup)
+    assert await site.state() == EVERYTHING
+
+
+async def test_store_backup_has_no_keys_and_files_are_private(site):
+    (store,) = site.backup.folder.glob("books.*")
+    assert b"people_marks" not in store.read_bytes()
+    assert b"people_links" in store.read_bytes()
+    for path in (site.backup.keys_file, site.backup.folder, *site.backup.folder.iterdir()):
+        assert path.stat().st_mode & 0o077 == 0
+
+
+@only_sqlite
+async def test_stale_wal_is_not_applied_to_restored_store(site):
+    store = site.folder / "books.sqlite"
+    with closing(sqlite3.connect(store, isolation_level=None)) as connection:
+        connection.execute('DELETE FROM "references"')
+        wal_files = {path: path.read_bytes() for path in site.folder.glob("books.sqlite-*")}
+    store.unlink()
+    for path, content in wal_files.items():
+        path.write_bytes(content)
+    assert len(wal_files) == 2
+    await site.restore(site.backup)
+    assert await site.state() == EVERYTHING
+
+
+@only_sqlite
+@pytest.mark.parametrize("renamed", ["books.sqlite", "books.sqlite.draft"])
+async def test_interrupted_restore_blocks_startup_until_repeated(site, monkeypatch, renamed):
+    await site.erase_erika()
+    rename = Path.rename
+
+    def failing_rename(path, target):
+        if path.name == renamed:
+            raise OSError("the power failed")
+        return rename(path, target)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "rename", failing_rename)
+        with pytest.raises(OSError, match="power"):
+            await site.restore(site.backup)
+    with pytest.raises(OperationalError, match="was interrupted"):
+        open_database(site.url)
+    result = await site.restore(site.backup)
+    assert list(site.folder.glob("*.replaced-*")) == [result.previous_store]
+    assert await site.state() == ONLY_MAX
+
+
+@only_postgresql
+async def test_failed_pg_restore_commits_nothing(site):
+    (dump,) = site.backup.folder.glob("books.*")
+    dump.write_bytes(dump.read_bytes()[:-200])
+    with pytest.raises(OperationalError, match="not restored"):
+        open_backup_store(site.url).replace(dump)
+    assert await site.state() == EVERYTHING
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["postgresql://u:p%40ss@a:1,b:2/d?keepalives=1", "postgresql://u@a:1,b:2/d?password=p%40ss"],
+)
+def test_password_is_not_passed_on_command_line(url):
+    address, environment = build_client_settings(url)
+    assert address == "postgresql://u@a:1,b:2/d?target_session_attrs=read-write"
+    assert environment["PGPASSWORD"] == "p@ss"
+
+
+async def test_restore_keeps_newer_sanctions_lists_and_confirmations(site):
+    def publish(store, name, now_ms):
+        version = screening_lists.ListVersion(
+            BANK_VIEWER.bank, name, 0, bytes([now_ms]), 1, 1, "", now_ms, now_ms
+        )
+        screening_lists.activate_list(store, version, b"content %d" % now_ms)
+
+    def write_before_backup(store, vault):
+        publish(store, "un", 1)
+        party = screening_hits.ScreenedParty("Oskel Varnik", "payee")
+        ids = [
+            screening_hits.add_hit(store, vault, BANK_VIEWER.bank, party, (), time_ms).id
+            for time_ms in range(3)
+        ]
+        for hit_id in ids[:2]:
+            screening_hits.clear_hit(store, BANK_VIEWER.bank, hit_id.hex(), 4)
+        return ids
+
+    def write_after_backup(store):
+        publish(store, "un", 5)
+        publish(store, "eu", 6)
+        for hit_id in ids[1:]:
+            screening_hits.confirm_hit(store, BANK_VIEWER.bank, hit_id.hex(), 7)
+
+    def read_screening_state(store, vault):
+        lists = screening_lists.list_versions(store)
+        states = [
+            hit.state for hit in screening_hits.load_hits(store, vault, BANK_VIEWER.bank, ids)
+        ]
+        return {
+            version.name: screening_lists.load_list_content(store, version) for version in lists
+        }, states
+
+    async with site.running() as books:
+        ids = await books.database.write_durably(write_before_backup, books.keys)
+        backup = await asyncio.to_thread(site.back_up)
+        await books.database.write_durably(write_after_backup)
+    for _ in range(2):  # a restore can be repeated
+        assert (await site.restore(backup)).screening == (2, 1, True, 0)
+    async with site.running() as books:
+        assert await books.database.read(read_screening_state, books.keys) == (
+            {"eu": b"content 6", "un": b"content 5"},
+            ["open", "confirmed", "open"],
+        )
+        await books.database.write_durably(publish, "un", 8)
+        newest = await asyncio.to_thread(site.back_up)
+        await books.database.write_durably(publish, "un", 2)
+    assert (await site.restore(newest)).screening == (0, 0, True, 0)
+
+
+@pytest.mark.parametrize(
+    ("url", "is_lost"),
+    [("sqlite", False), ("postgresql", False), ("sqlite", True)],
+    indirect=["url"],
+)
+async def test_restore_reopens_newer_screening_hits_and_requires_list_import(site, server, is_lost):
+    account = site.max.account
+    version = screening_lists.ListVersion(BANK_VIEWER.bank, "un", 0, b"digest", 1, 1, "", 1, 1)
+    party = screening_hits.ScreenedParty("Oskel Varnik", "customer", account=account)
+    match = screening_hits.ListMatch("un", "7", b"entry", "VARNIK, Oskel", 100, (), ())
+    payment = screening_hits.BlockedPayment(bytes(32), account, bytes(32), "USD", 500, 2)
+
+    def write_after_backup(store, vault):
+        record_findings(
+            store, vault, [Finding(BANK_VIEWER.bank, party, (match,), account, payment)], 2
+        )
+        (hit,) = screening_hits.list_uncleared_hits(store, vault, BANK_VIEWER.bank)
+        screening_hits.confirm_hit(store, BANK_VIEWER.bank, hit.id.hex(), 3)
+
+    def read_hits(store, vault):
+        hits = screening_hits.list_uncleared_hits(store, vault, BANK_VIEWER.bank, [account])
+        return [(hit.state, blocked_payments(store, hit.id)) for hit in hits]
+
+    async with site.running() as books:
+        await books.database.write_durably(screening_lists.activate_list, version, b"content")
+        backup = await asyncio.to_thread(site.back_up)
+        await books.database.write_durably(write_after_backup, books.keys)
+        assert await file_alerts(books, 2) == 1
+    if is_lost:
+        site.lose_store(server)
+    for _ in range(2):
+        assert (await site.restore(backup)).screening.reopened == (not is_lost)
+    async with site.running() as books:
+        hits = await books.database.read(read_hits, books.keys)
+        assert hits == ([] if is_lost else [("open", [payment])])
+        assert await file_alerts(books, 4) == len(hits)
+        (restored,) = await books.database.read(screening_lists.list_versions)
+        assert restored.needs_import
+        assert not (
+            await books.database.write_durably(screening_lists.activate_list, version, b"")
+        ).needs_import

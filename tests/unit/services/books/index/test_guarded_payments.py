@@ -1,0 +1,140 @@
+"""The books service derives the blocks, roles and limit usage that level 8 changes implicitly."""
+
+from functools import cache
+from types import SimpleNamespace
+
+import pytest
+
+from tallystick.contracts.aml.control_state import decode_state
+from tallystick.network.proofs.control_records import bank_role_key, controls_key
+from tallystick.network.proofs.governance_records import ROLE
+from tallystick.network.wire.transactions import NO_ACCOUNT, Ruling
+from tallystick.network.wire.transactions.codec import decode
+from tallystick.network.wire.transactions.controls import RestrictionFlag
+from tallystick.services.compliance.cases.freezes import find_role_holder
+from tallystick.services.compliance.restrictions import (
+    find_customer,
+    list_active_restrictions,
+)
+from tallystick.services.database.queries.account_lookup import get_limit_usage
+from tallystick.services.database.queries.versions import ControlQuery
+from tallystick.services.database.visibility import Viewer
+from tests.books.ledgers import FakeLedger, load_books
+from tests.vectors.levels import bound_grants, guarded_payments, separate_duties
+from tests.vectors.levels.controls import HELD
+from tests.vectors.levels.guarded_payments import SCREENING, GuardedScenario
+from tests.vectors.levels.history_builder import ALDER, HistoryBuilder, genesis, vote_key
+from tests.vectors.levels.instructions import AUTHORIZED, DENY, MAY_HOLD, RELEASE
+from tests.vectors.levels.pauses import PAUSE, RESUME
+
+
+def upgrade_with_paused_payments(builder):
+    s = GuardedScenario(builder)
+    s.expect(s.set_limits(s.alder, SCREENING, holder=s.savings))
+    early, held = s.payment(s.savings, s.carol, 1), s.payment(s.savings, s.carol, 2)
+    paused, resumed = (
+        s.authorize(s.savings, s.bob, amount, settle_by_ms=s.now_ms + 60_000) for amount in (3, 4)
+    )
+    s.expect(
+        s.flag(early),
+        s.flag(held),
+        (early, HELD),
+        (held, HELD),
+        (paused, AUTHORIZED),
+        (resumed, AUTHORIZED),
+    )
+    s.expect(
+        s.decide(s.reviewer, early, Ruling.DENY),
+        *(s.pause(s.attester, payment, PAUSE) for payment in (paused, resumed)),
+        s.pause(s.attester, resumed, RESUME),
+    )
+    s.upgrade()
+    s.skip_to(s.now_ms + 180_000)
+    s.sweep()
+    assert sorted(s.blocks(s.savings).values()) == [2, 3]
+
+
+@cache
+def play(*scenes):
+    """Run scenes after real upgrades to level 7, and return their blocks as certified ones."""
+    builder = HistoryBuilder(1)
+    for _ in range(6):
+        builder.block(builder.sign_upgrade(1))
+    for scene in (upgrade_with_paused_payments, *scenes):
+        scene(builder)
+    ledger = FakeLedger(genesis())
+    ledger._keys = SimpleNamespace(sign=lambda node, message: vote_key(0x10 + node).sign(message))
+    for time_ms, transactions, _ in builder.history.blocks:
+        ledger.now_ms = time_ms - 500
+        ledger.seal(*map(bytes.fromhex, transactions))
+    return builder.ledger, ledger
+
+
+@pytest.mark.parametrize("shard", [(), (ALDER, 93)], ids=["full", "shard"])
+async def test_restrictions_and_roles_match_the_ledger(database, shard):
+    state, ledger = play(
+        *guarded_payments.SCENARIOS[2:7],
+        *guarded_payments.SCENARIOS[9:14],
+        bound_grants.end_grants_at_recovery,
+    )
+    books = await load_books(database, ledger, banks=shard)
+    for account_id, account in state.accounts.items():
+        stored = state.record(controls_key(account_id, account.seed))
+        expected = () if stored is None else decode_state(stored).restrictions
+        viewer = Viewer("bank", participant=account.participant)
+        if account.participant in (ALDER, 93):
+            page = await books.run_query(
+                list_active_restrictions, viewer, ControlQuery(account=account_id)
+            )
+            assert sorted(
+                (line.reference, line.flags, line.amount_minor)
+                for line in page.lines
+                if not line.customer
+            ) == sorted((entry.reference, entry.flags, entry.amount_minor) for entry in expected)
+    for role in ("account-opener", "attester", "issuer"):
+        holder = ROLE.decode(state.record(bank_role_key(93, role))).holder
+        assert (await books.run_query(find_role_holder, 93, role) or NO_ACCOUNT) == holder
+
+
+def upgrade(builder):
+    builder.block(builder.sign_upgrade(1))
+
+
+async def test_links_and_blocks_match_the_ledger_at_level_9(database):
+    state, ledger = play(
+        upgrade, *separate_duties.SCENARIOS[3:7], separate_duties.deny_late_network_hits
+    )
+    books = await load_books(database, ledger)
+    for account_id, account in state.accounts.items():
+        controls = decode_state(state.record(controls_key(account_id, account.seed)) or b"\x91\x01")
+        viewer = Viewer("bank", participant=account.participant)
+        customer = await books.run_query(find_customer, viewer, account_id)
+        assert (customer.pseudonym if customer else b"") == controls.customer
+        page = await books.run_query(
+            list_active_restrictions, viewer, ControlQuery(account=account_id)
+        )
+        assert sum(line.amount_minor for line in page.lines) == sum(
+            entry.amount_minor for entry in controls.restrictions
+        )
+
+
+def hold_within_and_over_limits(builder):
+    """Leave Savings with holds that count 1 + 20, and two that do not count."""
+    s = GuardedScenario(builder)
+    s.expect(
+        s.change_rules({(1, "EUR"): 1_000, (2, "EUR"): 5_000}),
+        s.restrict(s.alder, s.savings, RestrictionFlag.REVIEW),
+    )
+    holds = [
+        s.split(s.savings, (s.carol, amount), options=MAY_HOLD) for amount in (1, 20, 300, 4_000)
+    ]
+    s.expect(*((held, HELD) for held in holds))
+    s.expect(s.resolve(s.reviewer, holds[1], RELEASE), s.resolve(s.reviewer, holds[2], DENY))
+
+
+async def test_limit_usage_counts_the_holds_that_the_ledger_counts(database):
+    _, ledger = play(hold_within_and_over_limits)
+    payer = decode(ledger.records[-1].bodies[0]).payer
+    books = await load_books(database, ledger)
+    usages = await books.run_query(get_limit_usage, Viewer("bank", participant=ALDER), payer)
+    assert [usage.used_minor for usage in usages if usage.asset.code == "EUR"] == [21]
