@@ -100,7 +100,7 @@ def raise_alerts(
     for batch in batched(alerts):
         alerts_by_key: dict[bytes, NewAlert] = {}
         for alert in batch:
-            alerts_by_key.setdefault(_derive_storage_key(alert), alert)
+            alerts_by_key.setdefault(derive_storage_key(alert.bank, alert.source, alert.key), alert)
         query = select(ALERTS.c.key).where(ALERTS.c.key.in_(list(alerts_by_key)))
         existing_keys = set(connection.scalars(query))
         new_keys = [key for key in alerts_by_key if key not in existing_keys]
@@ -140,8 +140,9 @@ def alert_id(key: bytes) -> str:
     return key[:8].hex()
 
 
-def _derive_storage_key(alert: NewAlert) -> bytes:
-    return sha256(msgspec.json.encode((alert.bank, alert.source, alert.key))).digest()
+def derive_storage_key(bank: int, source: AlertSource, key: str) -> bytes:
+    """Return the `key` column of the alert that has an idempotency key."""
+    return sha256(msgspec.json.encode((bank, source, key))).digest()
 
 
 def _name_customer(

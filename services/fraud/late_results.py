@@ -36,7 +36,7 @@ from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.database.tables.fraud import NOTICES
 from tallystick.services.database.tables.ledger import id_suffix
-from tallystick.services.fraud.monitoring.monitor import RuleMonitor
+from tallystick.services.fraud.monitoring.monitor import RuleMonitor, is_alert_of_rules
 from tallystick.services.fraud.score_recorder import read_recorded_position
 from tallystick.services.fraud.score_requests import ScoreRequestHandler
 from tallystick.services.fraud.screening.enforcement import BATCH_SIZE, Submit, require_accepted
@@ -154,13 +154,16 @@ class LateResults:
             [rule.name for rule in rule_set.rules if rule.action != "hold"] if rule_set else []
         )
         positions = [payment.position for payment in payments]
-        holds_query = select(ALERTS.c.position).where(
+        alerts_query = select(ALERTS.c.key, ALERTS.c.position).where(
             ALERTS.c.source == AlertSource.RULE.value,
             ALERTS.c.position.in_(positions),
             ALERTS.c.side == AlertSide.OUTGOING.value,
-            ALERTS.c.title.not_in(alerting),
         )
-        held = set(snapshot.connection.scalars(holds_query))
+        held = {
+            position
+            for key, position in snapshot.connection.execute(alerts_query)
+            if not is_alert_of_rules(key, bank, position, alerting)
+        }
         query = select(NOTICES.c.position, NOTICES.c.score).where(NOTICES.c.position.in_(positions))
         scores = {row.position: row.score for row in snapshot.connection.execute(query)}
         return {

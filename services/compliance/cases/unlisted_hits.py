@@ -27,10 +27,22 @@ from tallystick.services.sql.changes import Topic, change_rows
 
 UNAPPLIED: Final = "unapplied credit"
 """The role of the party in the hit of such a credit."""
-NO_MESSAGE: Final = "Credit without a message"
-"""The title of the alert, by which reports also recognize the credit."""
 NO_MESSAGE_REASON: Final = (
     "No ISO 20022 message fits this credit, so its debtor was not screened. Ask the payer's bank."
+)
+
+
+class HoldCause(NamedTuple):
+    """Why a credit is held."""
+
+    tag: str
+    """Hashed into the ids of hits and alerts, so it never changes."""
+    title: str
+
+
+NO_MESSAGE: Final = HoldCause(tag="Credit without a message", title="Credit without a message")
+LOST_DECISION: Final = HoldCause(
+    tag="Decision lost in a restore", title="Decision lost in a restore"
 )
 
 
@@ -44,20 +56,20 @@ class Credit(NamedTuple):
 
 
 def hold_credit(
-    connection: Connection, vault: Vault, credit: Credit, title: str, reason: str
+    connection: Connection, vault: Vault, credit: Credit, cause: HoldCause, reason: str
 ) -> None:
-    """Raise an alert about a credit, once per title. If the bank holds back hits, also open a hit
+    """Raise an alert about a credit, once per cause. If the bank holds back hits, also open a hit
     that withholds its message and blocks its amount.
     """
     bank, position, payer, blocked = credit
-    key, now_ms = f"{title} {blocked.digest.hex()}", blocked.attested_ms
+    key, title, now_ms = build_alert_key(cause, blocked.digest), cause.title, blocked.attested_ms
     payment = blocked.payer, AlertSide.INCOMING, position, blocked.digest
     alert = NewAlert(AlertSource.RULE, bank, key, title, now_ms, *payment, AlertDetails((reason,)))
     if not hits.holds_back_hits(connection, bank):
         raise_alerts(connection, [alert])
         return
     lock_access_log_head(connection, bank)
-    uetr_id, hit_id = parse_uetr_id(blocked.payment), derive_hit_id(title, blocked.digest)
+    uetr_id, hit_id = parse_uetr_id(blocked.payment), derive_hit_id(cause, blocked.digest)
     name = f"Payment {uetr_id.uetr if uetr_id else blocked.payment.hex()}"
     details = AlertDetails((reason,), screened_name=name, hit=hit_id.hex())
     if not hits.load_hits(connection, vault, bank, [hit_id]):
@@ -71,9 +83,14 @@ def hold_credit(
         raise_alerts(connection, [alert], vault)
 
 
-def derive_hit_id(title: str, digest: bytes) -> bytes:
+def build_alert_key(cause: HoldCause, digest: bytes) -> str:
+    """Return the idempotency key of a credit's alert."""
+    return f"{cause.tag} {digest.hex()}"
+
+
+def derive_hit_id(cause: HoldCause, digest: bytes) -> bytes:
     """Return the id of a credit's hit. It freezes no account, so it never reaches the ledger."""
-    return sha256(title.encode() + digest).digest()[: hits.ID_BYTES]
+    return sha256(cause.tag.encode() + digest).digest()[: hits.ID_BYTES]
 
 
 def raise_hit_alert(

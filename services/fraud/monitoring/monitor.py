@@ -17,8 +17,15 @@ from tallystick.common.bounded_cache import BoundedCache
 from tallystick.common.errors import OperationalError
 from tallystick.common.time_units import HOUR_MS
 from tallystick.network.wire.bank_directory import Banks
+from tallystick.network.wire.bounds import LEGS_MAX
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.compliance.alerts import AlertDetails, AlertSide, AlertSource, NewAlert
+from tallystick.services.compliance.alerts import (
+    AlertDetails,
+    AlertSide,
+    AlertSource,
+    NewAlert,
+    derive_storage_key,
+)
 from tallystick.services.database.tables.alerts import ALERTS
 from tallystick.services.fraud.config import FraudConfig
 from tallystick.services.fraud.features import PaymentHistory
@@ -79,10 +86,8 @@ class RuleMonitor:
         """Raise `OperationalError` if a bank without active rules has an alert from a rule. No
         decision removes the last version, so the bank's log was lost.
         """
-        is_from_rule = ALERTS.c.source == AlertSource.RULE.value, ALERTS.c.title != LIMIT_TITLE
         for store in self._stores:
-            query = select(ALERTS.c.number).where(ALERTS.c.bank == store.bank, *is_from_rule)
-            if store.bank not in self.active and connection.execute(query.limit(1)).first():
+            if store.bank not in self.active and _has_rule_alert(connection, store.bank):
                 raise OperationalError(
                     f"bank {store.bank}'s monitoring rules have raised alerts, but none is active; "
                     f"restore {store.folder}, or propose and activate the rules again"
@@ -173,11 +178,43 @@ def group_by_customer(payment: ObservedPayment) -> ObservedPayment:
     return replace(payment, payer_party=replace(party, key=party.linked[0]))
 
 
+def is_alert_of_rules(key: bytes, bank: int, position: int, rule_names: Sequence[str]) -> bool:
+    """Return whether one of these rules has raised the stored alert about a payment."""
+    return any(
+        key == derive_storage_key(bank, AlertSource.RULE, _build_rule_key(position, leg, name))
+        for leg in range(LEGS_MAX)
+        for name in rule_names
+    )
+
+
+def _build_rule_key(position: int, leg: int, rule_name: str) -> str:
+    """Return the idempotency key of a rule's alert. It omits the version, so rescoring under newer
+    rules does not repeat an alert.
+    """
+    leg_suffix = f"/{leg}" if leg else ""
+    return f"{position}{leg_suffix} {rule_name}"
+
+
+def _build_limit_key(position: int) -> str:
+    return f"limit {position}"
+
+
+def _has_rule_alert(connection: Connection, bank: int) -> bool:
+    """Customer limits and held credits use the same source. Only a credit's alert has a digest."""
+    query = select(ALERTS.c.key, ALERTS.c.position).execution_options(yield_per=1_000)
+    query = query.filter_by(bank=bank, source=AlertSource.RULE.value, digest=None)
+    with connection.execute(query) as rows:
+        return any(
+            key != derive_storage_key(bank, AlertSource.RULE, _build_limit_key(position))
+            for key, position in rows
+        )
+
+
 def _build_limit_alert(party: Party, reason: str, payment: ObservedPayment) -> NewAlert:
     return NewAlert(
         AlertSource.RULE,
         payment.bank,
-        key=f"limit {payment.position}",
+        key=_build_limit_key(payment.position),
         title=LIMIT_TITLE,
         raised_ms=payment.time_ms,
         account=party.account,
@@ -195,12 +232,10 @@ def _build_alert(hit: Hit, payment: ObservedPayment) -> NewAlert:
         ("Rule action", rule.action),
         ("Rule version", hit.version[:12]),
     )
-    leg_suffix = f"/{payment.leg}" if payment.leg else ""
     return NewAlert(
         AlertSource.RULE,
         hit.bank,
-        # The key omits the version, so rescoring under newer rules does not repeat an alert.
-        key=f"{payment.position}{leg_suffix} {rule.name}",
+        key=_build_rule_key(payment.position, payment.leg, rule.name),
         title=rule.name,
         raised_ms=payment.time_ms,
         account=hit.customer if hit.party is None else hit.party.account,

@@ -17,7 +17,7 @@ from tallystick.services.compliance.cases.payment_enforcement import (
     read_enforcement,
     was_released_manually,
 )
-from tallystick.services.compliance.cases.unlisted_hits import Credit, hold_credit
+from tallystick.services.compliance.cases.unlisted_hits import LOST_DECISION, Credit, hold_credit
 from tallystick.services.compliance.restores.witness import RestoreWitness
 from tallystick.services.compliance.screening.hits import holds_back_hits
 from tallystick.services.compliance.screening.lists import list_versions, read_current_digest
@@ -223,7 +223,7 @@ class DeliveryGate:
         """
         for credit in screened.blocked:
             reason = "The ledger shows that this amount was blocked, but its hit is missing."
-            hold_credit(connection, self._vault, credit, "Decision lost in a restore", reason)
+            hold_credit(connection, self._vault, credit, LOST_DECISION, reason)
         messages = screened.withheld
         states = interbank_store.lock_states(connection, [message.row.key for message in messages])
         add_requests(connection, self._vault, screened.missing_requests)

@@ -9,14 +9,14 @@ from functools import lru_cache
 
 from sqlalchemy import ColumnElement, Table, exists, or_, select
 
-from tallystick.services.compliance.alerts import AlertSource
+from tallystick.services.compliance.alerts import AlertSource, derive_storage_key
 from tallystick.services.compliance.cases.credit_legs import (
     CreditLeg,
     build_credits,
     match_messages,
     read_credit_legs,
 )
-from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, Credit
+from tallystick.services.compliance.cases.unlisted_hits import NO_MESSAGE, Credit, build_alert_key
 from tallystick.services.database.cursor import first_block_position
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.tables.alerts import ALERTS
@@ -63,12 +63,16 @@ def find_unapplied(
     if search is None or search.exempt_banks is None:
         return {}
     query = (
-        select(ALERTS.c.position, STOPPED.c.state)
+        select(*ALERTS.c["key", "source", "digest", "position"], STOPPED.c.state)
         .outerjoin(STOPPED, STOPPED.c.digest == ALERTS.c.digest)
         .where(ALERTS.c.source.in_(list(map(str, AlertSource))), ALERTS.c.position.in_(positions))
-        .where(ALERTS.c.bank == bank, ALERTS.c.title == NO_MESSAGE)
+        .where(ALERTS.c.bank == bank, ALERTS.c.digest.is_not(None))
     )
-    alerts = connection.execute(query).all()
+    alerts = [
+        row
+        for row in connection.execute(query)
+        if row.key == derive_storage_key(bank, row.source, build_alert_key(NO_MESSAGE, row.digest))
+    ]
     unreleased = {row.position for row in alerts if row.state != "released"}
     unchecked = {position for position in positions if position > search.position}
     unchecked -= {row.position for row in alerts}

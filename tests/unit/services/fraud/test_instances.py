@@ -13,15 +13,14 @@ from tallystick.network.proofs.governance_records import ScoreRule
 from tallystick.network.wire.genesis import genesis_hash
 from tallystick.network.wire.transactions.codec import TRANSACTION
 from tallystick.network.wire.transactions.controls import Assessment
-from tallystick.services.compliance.alerts import AlertSource
-from tallystick.services.database.tables.alerts import ALERTS
+from tallystick.services.compliance.alerts import AlertSource, NewAlert, raise_alerts
 from tallystick.services.database.tables.fraud import FILES, IN_FLIGHT
 from tallystick.services.fraud import service
 from tallystick.services.fraud.config import MonitoredBank
 from tallystick.services.fraud.health import FraudServiceStatus
 from tallystick.services.fraud.model_approval import LOG_FILE, DecisionLogReader
 from tallystick.services.fraud.models.model_store import load_model
-from tallystick.services.fraud.monitoring.monitor import LIMIT_TITLE, start_monitor
+from tallystick.services.fraud.monitoring.monitor import start_monitor
 from tallystick.services.fraud.monitoring.rule_store import RuleStore
 from tallystick.services.fraud.profile_snapshot import SNAPSHOT_FILE, encode_state
 from tallystick.services.fraud.replay import replay_scores
@@ -206,10 +205,9 @@ async def test_less_impaired_standby_takes_the_lease(server, holder, standby, is
 async def test_service_refuses_to_start_without_rules_that_have_raised_alerts(
     bank, hosts, tmp_path, monkeypatch
 ):
-    async def add_alert(title):
-        row = {"key": title.encode(), "bank": ALDER, "source": AlertSource.RULE.value}
-        row |= {"title": title, "raised_ms": 0, "details": b"{}"}
-        await database.write(lambda connection: connection.execute(ALERTS.insert(), row))
+    async def add_alert(key, digest=None):
+        alert = NewAlert(AlertSource.RULE, ALDER, key, "Any title", 0, position=7, digest=digest)
+        await database.write(raise_alerts, [alert])
 
     def stop(_):
         raise InterruptedError("started")
@@ -221,10 +219,11 @@ async def test_service_refuses_to_start_without_rules_that_have_raised_alerts(
 
     monkeypatch.setattr(service, "tune_garbage_collector", lambda _: None)
     database = bank.books.database
-    await add_alert(LIMIT_TITLE)
+    await add_alert("limit 7")
+    await add_alert("a credit without a message", bytes(32))
     with pytest.raises(InterruptedError):
         await start(hosts[0])
-    await add_alert("Large payment")
+    await add_alert("7 Large payment")
     with pytest.raises(OperationalError, match="rules have raised alerts, but none is active"):
         await start(hosts[0])
     hosts[1].activate_rules()
