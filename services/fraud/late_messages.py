@@ -12,7 +12,7 @@ from time import monotonic
 from typing import Any, Final
 
 from msgspec.structs import replace
-from sqlalchemy import Connection, column, select, table, update
+from sqlalchemy import Connection, select, update
 from sqlalchemy.dialects import postgresql, sqlite
 
 from tallystick.common.clock import unix_ms
@@ -22,6 +22,7 @@ from tallystick.services.database.queries.customers import BankCustomer, iter_cu
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.store.customer_payments import load_customer_payments
 from tallystick.services.database.tables.fraud import LATE_MESSAGES
+from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.fraud.features import PaymentHistory
 from tallystick.services.fraud.monitoring.monitor import RuleMonitor
 from tallystick.services.fraud.payment_record import UNSPECIFIED, ObservedPayment, Party
@@ -44,7 +45,7 @@ def expect_messages(
     connection: Connection, payments: Sequence[ObservedPayment], now_ms: int
 ) -> None:
     """Record those of these payments without a message that went to the bank of the gateway."""
-    bank = connection.scalar(select(table("iso_gateway", column("bank")))) if payments else None
+    bank = connection.scalar(select(GATEWAY.c.bank)) if payments else None
     rows = [
         {"position": payment.position, "id": payment.missing_message, "payer": payment.payer}
         for payment in payments

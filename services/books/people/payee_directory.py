@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from sqlalchemy import Connection, column, select, table
+from sqlalchemy import Connection, select
 
 from tallystick.common.errors import require_present
 from tallystick.network.party_details import DETAIL_PARSERS
@@ -22,6 +22,7 @@ from tallystick.services.database.queries.name_lookup import load_parties_by_acc
 from tallystick.services.database.queries.payee_names import attach_payee_names
 from tallystick.services.database.read_snapshot import Books, ReadSnapshot
 from tallystick.services.database.shard_access import is_foreign_bank
+from tallystick.services.database.tables.gateway import GATEWAY
 from tallystick.services.database.view_models import Party
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data import payee_directory as payees
@@ -34,9 +35,6 @@ from tallystick.services.sql.batches import batched
 
 MATCHES_MAX: Final = 5
 """Maximum number of candidates returned when a text matches several payees."""
-
-_GATEWAY: Final = table("iso_gateway", column("bank"))
-"""The bank whose ISO 20022 gateway uses this store. The gateway owns the table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +92,8 @@ def has_gateway(snapshot: ReadSnapshot, viewer: Viewer) -> bool:
 
 
 def _has_gateway(connection: Connection, bank: int) -> bool:
-    return connection.execute(select(_GATEWAY).where(_GATEWAY.c.bank == bank)).first() is not None
+    query = select(GATEWAY.c.bank).where(GATEWAY.c.bank == bank)
+    return connection.execute(query).first() is not None
 
 
 def _check_gateway_scope(connection: Connection, bank: int, gateway_scope: bool) -> None:

@@ -7,7 +7,7 @@ from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from msgspec import msgpack
-from sqlalchemy import ColumnElement, Select, Table, column, exists, select, table, tuple_
+from sqlalchemy import ColumnElement, Select, Table, exists, select, tuple_
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import parse_uetr_id
@@ -20,15 +20,14 @@ from tallystick.services.database.queries.bank_accounts import list_pooled_accou
 from tallystick.services.database.queries.gaps import stop_before_gap
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.encryption import decode_person_ids
+from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.database.visibility import Viewer
 from tallystick.services.personal_data.vault import CorruptRecord, Vault
 from tallystick.services.sql.batches import batched
 
 PAGE_MAX: Final = 2_000
 """Maximum number of payments read by one query."""
-_MESSAGES: Final = table(
-    "passed_messages", *map(column, ("key", "root", "people", "sealed", "until_ms"))
-)
+_MESSAGES: Final = select(PASSED.c.key, PASSED.c.root, PASSED.c.people, PASSED.c.sealed)
 """The gateway's interbank messages, as `iso.store.interbank_store` writes them."""
 _Document = tuple[str, bytes]
 """A message's name and XML."""
@@ -76,7 +75,7 @@ def match_messages(
     snapshot: ReadSnapshot, vault: Vault, legs: Sequence[CreditLeg]
 ) -> list[tuple[CreditLeg, _Document | None]]:
     """Pair each leg that needs a message with the stored one, or with None if none fits it."""
-    connection, messages = snapshot.connection, _MESSAGES.c
+    connection, messages = snapshot.connection, PASSED.c
     roots = {leg.commitment for leg in legs if leg.commitment and not parse_uetr_id(leg.id)}
     query = select(messages.root).where(messages.until_ms.is_not(None), messages.root.in_(roots))
     roots = set(connection.scalars(query)) if roots else roots
@@ -84,7 +83,7 @@ def match_messages(
     keys = [b"\1" + leg.payer_bank.to_bytes(4) + leg.id for leg in legs]
     announced: dict[tuple[object, ...], _Document] = {}
     for batch in batched(keys):
-        rows = connection.execute(select(_MESSAGES).where(messages.key.in_(batch))).all()
+        rows = connection.execute(_MESSAGES.where(messages.key.in_(batch))).all()
         announced |= _decrypt_messages(vault, [row for row in rows if any(row.root)])
     matches = []
     for leg, key in zip(legs, keys, strict=True):

@@ -9,7 +9,7 @@ from collections.abc import Collection
 from functools import lru_cache
 from typing import Any, Final, Literal
 
-from sqlalchemy import CompoundSelect, Connection, Table, column, select, table, union
+from sqlalchemy import CompoundSelect, Connection, Table, select, union
 
 from tallystick.network.proofs.receipts import Status
 from tallystick.network.proofs.uetr_ids import derive_return_ids, ids_for_uetr, parse_uetr_id
@@ -33,6 +33,7 @@ from tallystick.services.database.store.customer_payments import (
     CustomerPayment,
     load_customer_payments,
 )
+from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.ledger import id_suffixes
 from tallystick.services.database.tables.screening import HITS
 from tallystick.services.personal_data.identifiers import ACCOUNT, NUMBER_MARK
@@ -40,8 +41,7 @@ from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.session_monitor import is_earlier_release_connected
 
-_MESSAGES: Final = table("iso_messages", column("key"), column("due_ms"))
-_OPEN_IDS: Final = select(_MESSAGES.c.key).where(_MESSAGES.c.due_ms.is_not(None))
+_OPEN_IDS: Final = select(MESSAGES.c.key).where(MESSAGES.c.due_ms.is_not(None))
 _ID_UNUSED: Final = RejectReason.UNKNOWN_ACCOUNT.number, RejectReason.WRONG_KEYS.number
 
 

@@ -8,20 +8,10 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from sqlalchemy import (
-    Connection,
-    Select,
-    bindparam,
-    column,
-    delete,
-    insert,
-    select,
-    table,
-    union,
-    update,
-)
+from sqlalchemy import Connection, Select, bindparam, delete, insert, select, union, update
 
 from tallystick.services.compliance.screening.hits import RESCREEN_MESSAGES, ScreenedParty
+from tallystick.services.database.tables.gateway import FORMER_ACCOUNTS, GATEWAY
 from tallystick.services.database.tables.screening import REQUESTS
 from tallystick.services.personal_data.person_keys import ID_BYTES
 from tallystick.services.personal_data.tables import link_records, unlink_records
@@ -47,9 +37,7 @@ never clears an outgoing payment that names a person without a key.
 _INBOUND: Final = b"i"
 _PARTIES: Final = msgspec.msgpack.Decoder(tuple[ScreenedParty, ...])
 _BY_KEYS: Final = select(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
-_GATEWAY_ACCOUNTS: Final = union(
-    *(select(table(name, column("account"))) for name in ("iso_gateway", "iso_former_accounts"))
-)
+_GATEWAY_ACCOUNTS: Final = union(select(GATEWAY.c.account), select(FORMER_ACCOUNTS.c.account))
 _INSERT: Final = insert(REQUESTS)
 _DELETE: Final = delete(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))
 _UPDATE: Final = update(REQUESTS).where(REQUESTS.c.key.in_(bindparam("keys", expanding=True)))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from sqlalchemy import column, select, table
+from sqlalchemy import select
 
 from tallystick.network.wire.errors import Refused
 from tallystick.services.compliance.cases.credit_legs import (
@@ -22,14 +22,14 @@ from tallystick.services.compliance.cases.unlisted_hits import (
     hold_credit,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
+from tallystick.services.database.tables.interbank import CHECKED_POSITION
 from tallystick.services.database.tables.screening import SETTINGS
 from tallystick.services.fraud.screening.screener import Screener
 from tallystick.services.sql.server_identity import read_server_identity
 
-_SEARCH: Final = table("passed_position", *map(column, ("position", "exempt_banks", "grace_ms")))
 _SEARCH_QUERY: Final = (
-    select(SETTINGS.c.bank, _SEARCH)
-    .join_from(SETTINGS, _SEARCH, _SEARCH.c.grace_ms.is_not(None))
+    select(SETTINGS.c.bank, CHECKED_POSITION)
+    .join_from(SETTINGS, CHECKED_POSITION, CHECKED_POSITION.c.grace_ms.is_not(None))
     .where(SETTINGS.c.holds_back_hits)
 )
 

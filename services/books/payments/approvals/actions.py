@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, Protocol
 
 from aiohttp import web
 from msgspec import structs
-from sqlalchemy import Connection, column, func, select, table, update
+from sqlalchemy import Connection, func, select, update
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.card_numbers import refuse_card_numbers
@@ -47,6 +47,7 @@ from tallystick.services.database.store.approvals import (
     record_last_steps,
     visibility_condition,
 )
+from tallystick.services.database.tables.gateway import MESSAGES
 from tallystick.services.database.tables.user_data import APPROVALS
 from tallystick.services.database.visibility import Viewer, get_user_name
 from tallystick.services.personal_data.authors import pseudonymize_subject
@@ -74,8 +75,6 @@ _NOT_WAITING: Final = {
     ApprovalState.CLOSING: "This approval was declined, recalled or has expired.",
 }
 _ALREADY_APPROVED: Final = "This approval already has all its signatures."
-_GATEWAY_MESSAGES: Final = table("iso_messages", column("key"), column("due_ms"))
-"""When the ISO 20022 gateway next looks at each payment. The gateway owns the table."""
 
 
 class AccountKeys(NamedTuple):
@@ -404,10 +403,10 @@ def _get_terms(approval: StoredApproval) -> tuple[object, ...]:
 
 
 def _wake_gateway(connection: Connection, ids: Sequence[bytes], now_ms: int) -> None:
-    messages = _GATEWAY_MESSAGES.c
+    messages = MESSAGES.c
     for part in batched(ids):
         is_waiting = messages.key.in_(part), messages.due_ms > now_ms
-        connection.execute(update(_GATEWAY_MESSAGES).where(*is_waiting).values(due_ms=now_ms))
+        connection.execute(update(MESSAGES).where(*is_waiting).values(due_ms=now_ms))
 
 
 def _verify_signature(approval: StoredApproval, key: bytes, signature: bytes) -> bytes:
