@@ -1,27 +1,19 @@
 """The set of banks that a books database is limited to: its setting and its stored record."""
 
 from collections.abc import Sequence
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
-from sqlalchemy import Column, Connection, Index, Integer, Table, delete, insert, select
+from sqlalchemy import Connection, Index, delete, insert, select
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.wire.bank_directory import Banks
 from tallystick.network.wire.genesis import Genesis
-from tallystick.services.database.tables.ledger import Number, define_generation_tables
-from tallystick.services.database.tables.permanent import GENERATIONS, PERMANENT_METADATA
+from tallystick.services.database.tables.ledger import define_generation_tables
+from tallystick.services.database.tables.permanent import GENERATIONS, SHARD_BANKS
 from tallystick.wallet.transport.network_file import resolve_bank_numbers
 
 Shard: TypeAlias = frozenset[int] | None
 """The numbers of a shard's banks, or None for full books."""
-
-SHARD_BANKS: Final = Table(
-    "shard_banks",
-    PERMANENT_METADATA,
-    Column("generation", Integer, primary_key=True, autoincrement=False),
-    Column("bank", Number, primary_key=True, autoincrement=False),
-)
-"""The banks of each table generation. A generation without rows has every bank."""
 
 
 def resolve_configured_shard(banks: Sequence[str], genesis: Genesis) -> Shard:

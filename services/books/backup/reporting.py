@@ -10,7 +10,8 @@ from sqlalchemy.exc import SQLAlchemyError
 from tallystick.common.clock import unix_ms
 from tallystick.common.errors import OperationalError
 from tallystick.services.books.backup.stores import open_backup_store
-from tallystick.services.database.store.backup_status import BACKUP_STATUS, write_backup_status
+from tallystick.services.database.store.backup_status import write_backup_status
+from tallystick.services.database.tables.operations import BACKUP_STATUS
 from tallystick.services.sql.connections import open_database
 
 

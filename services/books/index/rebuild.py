@@ -23,9 +23,9 @@ from tallystick.services.database.generations.table_generations import (
     read_generation_state,
 )
 from tallystick.services.database.network_check import check_network
-from tallystick.services.database.shard import SHARD_BANKS, Shard, load_shard, record_shard
+from tallystick.services.database.shard import Shard, load_shard, record_shard
 from tallystick.services.database.tables.ledger import FORMAT, define_generation_tables
-from tallystick.services.database.tables.permanent import GENERATIONS
+from tallystick.services.database.tables.permanent import GENERATIONS, SHARD_BANKS
 from tallystick.services.sql.changes import Topic, announce
 from tallystick.services.sql.connections import Database
 

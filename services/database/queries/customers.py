@@ -33,12 +33,12 @@ from tallystick.services.database.queries.periods import (
 from tallystick.services.database.queries.row_mapping import fetch_hold_outcomes
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.customer_payments import (
-    CUSTOMER_PAYMENTS,
     CustomerName,
     CustomerPayment,
     decrypt_customer_name,
     load_customer_payments,
 )
+from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
 from tallystick.services.database.tables.ledger import NO_ASSET, id_suffix
 from tallystick.services.personal_data.identifiers import ACCOUNT, NAME, ledger_account_identifier
 from tallystick.services.personal_data.payee_directory import find_entries

@@ -5,17 +5,10 @@ It is in the database so that every instance reports it, wherever the backup job
 
 from typing import Final, NamedTuple
 
-from sqlalchemy import Column, Connection, String, Table, select
+from sqlalchemy import Connection, select
 
-from tallystick.services.database.tables.ledger import Number
-from tallystick.services.database.tables.user_data import STORE_METADATA
+from tallystick.services.database.tables.operations import BACKUP_STATUS
 
-BACKUP_STATUS: Final = Table(
-    "backup_status",
-    STORE_METADATA,
-    Column("outcome", String(16), primary_key=True),
-    Column("time_ms", Number, nullable=False),
-)
 _SUCCEEDED: Final = "succeeded"
 _FAILED: Final = "failed"
 

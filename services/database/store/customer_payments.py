@@ -8,63 +8,16 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
-from sqlalchemy import (
-    Boolean,
-    Column,
-    Connection,
-    Index,
-    LargeBinary,
-    String,
-    Table,
-    Text,
-    bindparam,
-    delete,
-    select,
-    tuple_,
-    update,
-)
+from sqlalchemy import Connection, bindparam, delete, select, tuple_, update
 from sqlalchemy.dialects import postgresql, sqlite
 
-from tallystick.services.database.tables.ledger import Number
-from tallystick.services.database.tables.user_data import STORE_METADATA
+from tallystick.services.database.tables.customers import CUSTOMER_LIMITS, CUSTOMER_PAYMENTS
 from tallystick.services.personal_data.record_kinds import DataSubject, Record, RecordKind
 from tallystick.services.personal_data.vault import PersonId, Vault
 from tallystick.services.sql.batches import batched
 
-CUSTOMER_PAYMENTS: Final = Table(
-    "customer_payments",
-    STORE_METADATA,
-    Column("id", LargeBinary, primary_key=True),
-    Column("payer", LargeBinary, primary_key=True),
-    Column("bank", Number, nullable=False),
-    Column("sender", Number),
-    Column("asset", String(12), nullable=False),
-    Column("amount_minor", Number, nullable=False),
-    Column("time_ms", Number, nullable=False),
-    Column("person", LargeBinary),
-    Column("account", LargeBinary),
-    Column("customer_type", String(16)),
-    Column("counterparty", LargeBinary),
-    Column("sealed", LargeBinary),
-    Column("limit_action", String(8)),
-    Column("limit_reason", Text),
-    Column("is_counted", Boolean),
-)
-"""One row per payment, with the fields of `CustomerPayment`."""
 _COLUMNS: Final = CUSTOMER_PAYMENTS.c
-Index("customer_payments_person", _COLUMNS.person, _COLUMNS.time_ms)
-Index("customer_payments_account", _COLUMNS.account, _COLUMNS.time_ms)
 
-CUSTOMER_LIMITS: Final = Table(
-    "customer_limits",
-    STORE_METADATA,
-    Column("person", LargeBinary, primary_key=True),
-    Column("asset", Text, primary_key=True),
-    Column("per_payment", Number),
-    Column("per_day", Number),
-    Column("action", String(8), nullable=False),
-)
-"""A copy of the gateway's limits, for display. `person` is empty for a default."""
 
 _BY_IDS: Final = select(CUSTOMER_PAYMENTS).where(_COLUMNS.id.in_(bindparam("ids", expanding=True)))
 _INSERT_BY_DIALECT: Final = {

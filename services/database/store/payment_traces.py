@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final
 
-from sqlalchemy import Column, Connection, Index, LargeBinary, String, Table, bindparam, select
+from sqlalchemy import Connection, bindparam, select
 from sqlalchemy.dialects import postgresql, sqlite
 from sqlalchemy.exc import SQLAlchemyError
 
@@ -21,8 +21,7 @@ from tallystick.common.tracing import NO_TRACES, Traces
 from tallystick.network.wire.errors import Refused
 from tallystick.services.database.cursor import first_block_position, last_block_position
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.tables.ledger import Number
-from tallystick.services.database.tables.user_data import STORE_METADATA
+from tallystick.services.database.tables.operations import PAYMENT_TRACES
 from tallystick.services.sql.batches import batched
 from tallystick.services.sql.connections import Database
 
@@ -35,18 +34,6 @@ LOOKUPS_MAX: Final = 64
 IGNORED_ERRORS: Final = OperationalError, Refused, SQLAlchemyError
 """Includes the errors that `Database` does not translate, such as a missing table."""
 
-PAYMENT_TRACES: Final = Table(
-    "payment_traces",
-    STORE_METADATA,
-    Column("id", LargeBinary, primary_key=True),
-    Column("sender", Number, primary_key=True),
-    Column("traceparent", String(55), nullable=False),
-    Column("added_ms", Number, nullable=False),
-    Index("payment_traces_added", "added_ms"),
-)
-"""`sender` is the bank that sent the message. An intermediary pays on under the same id, and must
-not pass that bank's trace to a third.
-"""
 _COLUMNS: Final = PAYMENT_TRACES.c
 _CONTEXTS: Final = select(_COLUMNS.id, _COLUMNS.traceparent)
 _BY_IDS: Final = _CONTEXTS.where(

@@ -122,3 +122,11 @@ PROOF_JOBS: Final = Table(
 `reached` is the replay's progress, and the job is complete when it equals `last`. `why` is the
 error message of a failed job.
 """
+
+SHARD_BANKS: Final = Table(
+    "shard_banks",
+    PERMANENT_METADATA,
+    Column("generation", Integer, primary_key=True, autoincrement=False),
+    Column("bank", Number, primary_key=True, autoincrement=False),
+)
+"""The banks of each table generation. A generation without rows has every bank."""

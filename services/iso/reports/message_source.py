@@ -22,7 +22,7 @@ from tallystick.services.database.payment_messages import (
     PaymentMessage,
 )
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.store.customer_payments import CUSTOMER_LIMITS
+from tallystick.services.database.tables.customers import CUSTOMER_LIMITS
 from tallystick.services.database.tables.gateway import MESSAGES, SearchTokens
 from tallystick.services.database.tables.interbank import PASSED
 from tallystick.services.iso.messages.data_subjects import bank_identifier

@@ -13,15 +13,10 @@ from tallystick.services.database.queries.index_ranges import (
 )
 from tallystick.services.database.queries.periods import find_height_at
 from tallystick.services.database.read_snapshot import ReadSnapshot
-from tallystick.services.database.store.customer_payments import (
-    CUSTOMER_LIMITS,
-    CUSTOMER_PAYMENTS,
-)
+from tallystick.services.database.tables.customers import CUSTOMER_LIMITS, CUSTOMER_PAYMENTS
 from tallystick.services.database.tables.gateway import ANSWERS, GATEWAY, MESSAGES
 from tallystick.services.iso.messages.customer_limits import LimitTable
-from tallystick.services.iso.messages.payment_status import (
-    REJECTED,
-)
+from tallystick.services.iso.messages.payment_status import REJECTED
 from tallystick.services.personal_data.vault import Vault
 from tallystick.services.sql.batches import batched
 

@@ -31,7 +31,7 @@ from sqlalchemy.exc import IntegrityError
 
 from tallystick.common.errors import OperationalError
 from tallystick.network.iso20022.messages import Message
-from tallystick.services.database.store.customer_payments import CUSTOMER_PAYMENTS
+from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
 from tallystick.services.database.tables.gateway import ANSWERS, GATEWAY, IS_URGENT, MESSAGES, State
 from tallystick.services.iso.messages.status_requests import STATUS_REQUEST
 from tallystick.services.iso.store.message_numbers import (

@@ -7,7 +7,7 @@ from tallystick.cli.operator_support.record_kinds import KINDS
 from tallystick.network.wire.digest import ZERO
 from tallystick.network.wire.transactions import Appoint, UnlinkCustomer
 from tallystick.services.books.people.erasure import erase_subject, load_subject_data
-from tallystick.services.database.store.customer_payments import CUSTOMER_PAYMENTS
+from tallystick.services.database.tables.customers import CUSTOMER_PAYMENTS
 from tallystick.services.database.tables.fraud import SCORED_RANGES
 from tallystick.services.fraud.feature_settings import FeatureSettings
 from tallystick.services.fraud.ledger_examples import load_ledger_examples
