@@ -7,9 +7,6 @@ import pytest
 
 from tallystick.services.personal_data.key_database import open_key_database
 from tallystick.services.personal_data.vault import Vault
-from tests.books.postgres import server, url
-
-__all__ = ["server", "url"]
 
 
 @pytest.fixture
