@@ -156,6 +156,8 @@ nav:
           - node/storage: repository/node/storage/DESIGN.md
           - server: repository/server/DESIGN.md
           - services/books: repository/services/books/DESIGN.md
+          - services/compliance: repository/services/compliance/DESIGN.md
+          - services/database: repository/services/database/DESIGN.md
           - services/fraud: repository/services/fraud/DESIGN.md
           - services/fraud/screening: repository/services/fraud/screening/DESIGN.md
           - services/iso: repository/services/iso/DESIGN.md

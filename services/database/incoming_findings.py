@@ -1,8 +1,8 @@
 """Stores the verified log of findings on incoming payments, and tracks what is still missing.
 
 The log is linked from the newest batch to the oldest, so it is verified and stored in that order.
-A gap records where to continue. `sync.incoming_collector` fetches the batches, and
-`compliance.controls.incoming_findings` reads the findings. A bank's feed includes its findings, and
+A gap records where to continue. `books.sync.incoming_collector` fetches the batches, and
+`compliance.limits.incoming_findings` reads the findings. A bank's feed includes its findings, and
 leaves no gaps.
 """
 

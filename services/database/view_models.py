@@ -1,4 +1,4 @@
-"""Result types of the books service's queries, shared by the API, streams, web pages and tests.
+"""Result types of the database's queries, shared by all services.
 
 Fields that the viewer may not see are already None or empty. Amounts are integers in minor units,
 and `asset.exponent` gives the number of decimal places.

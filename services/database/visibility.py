@@ -1,4 +1,4 @@
-"""Visibility rules of the books service: which viewer may see which details of a payment.
+"""Visibility rules: which viewer may see which details of a payment.
 
 The payee's side sees only settled payments. AML findings, and the AML reason why a payment was
 rejected or held, are visible only to the payer's bank and the supervisor. Neither a response nor a

@@ -65,7 +65,7 @@ class ScoredRange(Struct, frozen=True):
     """A range of payments that one model scored, with a hash of the scores so that a replay can
     verify them.
 
-    It is stored as a row of `fraud_tables.SCORED_RANGES`.
+    It is stored as a row of `database.tables.fraud.SCORED_RANGES`.
     """
 
     after: int

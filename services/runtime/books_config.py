@@ -1,5 +1,6 @@
-"""Loads and validates the books service's configuration file, `books.toml`.
+"""Loads and validates `books.toml`.
 
+It configures the books service. The other services read their database and network from it.
 Unknown settings are errors, and all errors are reported together. Paths are relative to the file.
 """
 

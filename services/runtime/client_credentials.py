@@ -1,4 +1,4 @@
-"""Sets up client authentication for the books service, which accepts the same clients as a node."""
+"""Sets up client authentication for the books service and the gateway, as a node does."""
 
 from pathlib import Path
 

@@ -21,7 +21,7 @@ from tallystick.services.books.compliance.cases import pages as cases
 from tallystick.services.books.compliance.controls import list_pages as control_lists
 from tallystick.services.books.compliance.controls import pages as account_controls
 from tallystick.services.books.compliance.fraud_alerts import pages as fraud_alerts
-from tallystick.services.books.compliance.holds import pages as hold_review
+from tallystick.services.books.compliance.holds import pages as hold_pages
 from tallystick.services.books.governance import pages as limits_and_roles
 from tallystick.services.books.history import account_detail, account_list, downloads, search
 from tallystick.services.books.history import pages as payments
@@ -103,7 +103,7 @@ PAGES: Final[tuple[Page, ...]] = (
     *signed_actions.PAGES,
     *control_signing.PAGES,
     *compliance.PAGES,
-    *hold_review.PAGES,
+    *hold_pages.PAGES,
     *fraud_alerts.PAGES,
     *control_lists.PAGES,
     *account_controls.PAGES,

@@ -1,7 +1,8 @@
 """HTTP handlers for the receipts of payments of any age. Receipts are built from stored blocks,
 without contacting a node.
 
-The books service's visibility rules determine who may fetch a receipt, and `block_store` builds it.
+The books service's visibility rules determine who may fetch a receipt.
+`database.blocks` builds it.
 """
 
 from typing import Final

@@ -1,1 +1,1 @@
-"""Stores certified blocks and derives the ledger tables from them, also in a rebuild."""
+"""Derives the ledger tables from certified blocks, also in a rebuild."""

@@ -2,7 +2,7 @@
 handling.
 
 The key never leaves the wallet, which displays the fields being signed. `payments.form` and
-`hold_review` build the transactions.
+`compliance.holds.pages` build the transactions.
 """
 
 import re

@@ -28,7 +28,7 @@ LOST_FREEZE: Final = b"lost"
 
 
 class ListVersion(NamedTuple):
-    """One version of a bank's list. See `compliance.screening.tables.LISTS`."""
+    """One version of a bank's list. See `database.tables.screening.LISTS`."""
 
     bank: int
     name: str
@@ -77,7 +77,7 @@ class ListVersion(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """A row of `compliance.screening.tables.PROGRESS`."""
+    """A row of `database.tables.screening.PROGRESS`."""
 
     bank: int
     reported_ms: int

@@ -55,7 +55,7 @@ _ANY_UNSCREENED: Final = (
 
 
 class ScreeningRequest(NamedTuple):
-    """The parties of one payment. See `compliance.screening.tables.REQUESTS`."""
+    """The parties of one payment. See `database.tables.screening.REQUESTS`."""
 
     key: bytes
     bank: int

@@ -26,7 +26,7 @@ FINAL_STATES: Final = ("ended", "released", "returned")
 
 
 class StoppedPayment(NamedTuple):
-    """A row of `compliance.screening.tables.STOPPED`."""
+    """A row of `database.tables.screening.STOPPED`."""
 
     digest: bytes
     bank: int

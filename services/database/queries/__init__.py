@@ -1,4 +1,4 @@
-"""Queries of the books service, shared by the HTTP API, the event streams and the web pages.
+"""Queries of the bank's database, shared by all services.
 
 Each query is a plain function whose first argument is a read snapshot (`ReadSnapshot`).
 """

@@ -1,7 +1,7 @@
 """Stores approvals: unsigned transactions with the signatures and decisions collected for them.
 
 A row's content is encrypted, because one stored signature may be enough to pay once the account's
-24-hour limit allows it. `payments.approvals` has the rules.
+24-hour limit allows it. `books.payments.approvals` has the rules.
 """
 
 from collections.abc import Iterable, Sequence

@@ -1,6 +1,6 @@
 """The ledger-derived tables of pending payments, limit rows, customers and restrictions.
 
-They belong to a generation, like the rest of `tables.Tables`. Plain payments never write to them,
+They belong to a generation, like the rest of `ledger.Tables`. Plain payments never write to them,
 so they store account ids and asset codes instead of internal numbers.
 """
 

@@ -1,4 +1,4 @@
-"""The gateway's tables in the bank's store.
+"""The ISO 20022 gateway's tables in the bank's store.
 
 Any change requires a migration in `services/database/migrations/versions`.
 """

@@ -26,7 +26,7 @@ PASSED: Final = Table(
 )
 """Messages that were sent to or received from other gateways.
 
-- `key`, `state`: see `store.Key` and `store.State`.
+- `key`, `state`: see `Key` and `State` in `iso.store.interbank_store`.
 - `root`: the commitment that the payment carries on the ledger.
 - `people`: the ids of the data subjects, 16 bytes each.
 - `word`: the receiver's signed acknowledgement.

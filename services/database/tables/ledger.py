@@ -1,8 +1,7 @@
-"""The schema of the books database, for both SQLite and PostgreSQL.
+"""The tables that are derived from the ledger, for both SQLite and PostgreSQL.
 
 Ledger-derived data is in tables that belong to a *generation*. A release can build a new generation
-alongside the old one from `RECORDS`, `EPOCHS` and `GENERATIONS`. User data (references, webhooks
-and notes) is in separate tables that Alembic manages; see the `store` package.
+alongside the old one from the tables in `permanent`.
 """
 
 from collections.abc import Sequence
@@ -157,7 +156,7 @@ class Tables:
     changed.
     """
     gaps: Table
-    """Each run of blocks that a base state replaced (`gap_tables`), with its governance records."""
+    """Each run of blocks that a base state replaced (see `gaps`), with its governance records."""
     pending: PendingTables
     controls: ControlTables
     queues: QueueTables

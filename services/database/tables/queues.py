@@ -1,6 +1,6 @@
 """The ledger-derived tables of payment queues and business days.
 
-They belong to a generation, like the rest of `tables.Tables`, and store account ids and asset codes
+They belong to a generation, like the rest of `ledger.Tables`, and store account ids and asset codes
 instead of internal numbers.
 """
 

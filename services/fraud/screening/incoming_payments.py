@@ -2,7 +2,7 @@
 
 A message arrives before its money, so most are clear by the time they settle. A match becomes a hit
 only when the payment has settled, because only then is there an amount to block. The gateway reads
-the result from the request (`compliance.screening.tables.REQUESTS`).
+the result from the request (`database.tables.screening.REQUESTS`).
 """
 
 from collections import defaultdict

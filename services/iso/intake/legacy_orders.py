@@ -2,7 +2,7 @@
 software version, which derived their keys differently.
 
 The keys of those orders depend on the initiating party, which can differ when a file is resent. An
-index (`tables.LEGACY_ORDERS`) therefore finds them by debited account, `MsgId` and position. No new
+index (`LEGACY_ORDERS`) therefore finds them by debited account, `MsgId` and position. No new
 order is accepted under an account and `MsgId` that the index contains.
 """
 

@@ -1,7 +1,7 @@
 """Moves a table generation to a base state, and records the blocks that it skips as a gap.
 
 The generation may be new or already have blocks. Its history stays, and only what is current
-changes. `database.gap_tables` describes the positions of the rows that are written here.
+changes. `database.tables.gaps` describes the positions of the rows that are written here.
 """
 
 from collections import Counter

@@ -1,6 +1,6 @@
 """Pages for open authorizations and deals: the list, and one of them with its actions.
 
-`deals` handles terms that the user enters or pastes, and `hold_review` handles review holds.
+`deals` handles terms that the user enters or pastes, and `compliance.holds` handles review holds.
 """
 
 from collections.abc import Sequence
