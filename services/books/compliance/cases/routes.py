@@ -40,6 +40,7 @@ from tallystick.services.books.compliance.cases.filters import (
 from tallystick.services.books.compliance.cases.serializers import (
     serialize_case_file,
     serialize_case_summary,
+    serialize_changes,
 )
 from tallystick.services.books.compliance.cases.sheets import build_sheet
 from tallystick.services.books.compliance.cases.signed_changes import (
@@ -109,7 +110,7 @@ class ScreeningChangeDecision(Model):
 async def get_screening_changes(request: web.Request) -> documents.ScreeningChanges:
     """List the changes of sanctions lists and screening settings that wait for signatures."""
     database, bank = request.app[BOOKS].books.database, _require_officer(request).bank
-    return documents.ScreeningChanges(changes=await database.read(list_changes, bank))
+    return serialize_changes(await database.read(list_changes, bank))
 
 
 @ROUTES.add(
@@ -124,7 +125,7 @@ async def decide_screening_change(request: web.Request) -> documents.ScreeningCh
     deps, officer = request.app[BOOKS], _require_officer(request)
     body = await parse_json_body(request, ScreeningChangeDecision)
     changes = await decide_change(deps.books, officer, body.id, body.signature, deps.now_ms())
-    return documents.ScreeningChanges(changes=changes)
+    return serialize_changes(changes)
 
 
 @ROUTES.add(

@@ -4,6 +4,7 @@ from msgspec import UNSET, structs
 
 from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.compliance.cases import documents
+from tallystick.services.books.compliance.cases.signed_changes import WaitingChange
 from tallystick.services.compliance.alerts import AlertSide
 from tallystick.services.compliance.cases.views import (
     AlertView,
@@ -43,6 +44,12 @@ def serialize_case_file(case: CaseFile, statements: list[str] | None = None) -> 
         ledger_events=map(_serialize_ledger_event, case.ledger_events),
         flow=_serialize_flow(case.flow),
         customer_flows=[_serialize_flow(flow, named.id) for named, flow in case.customer_flows],
+    )
+
+
+def serialize_changes(changes: list[WaitingChange]) -> documents.ScreeningChanges:
+    return documents.ScreeningChanges(
+        changes=[documents.ScreeningChange(**change._asdict()) for change in changes]
     )
 
 

@@ -1,12 +1,12 @@
 """What a bank's reviewers are asked to sign, and their decisions on changes of screening."""
 
 import asyncio
+from typing import NamedTuple
 
 from sqlalchemy import Connection
 
 from tallystick.common.errors import require_present
 from tallystick.network.wire.errors import bad_field_error
-from tallystick.services.books.compliance.cases.documents import ScreeningChange
 from tallystick.services.compliance.cases.views import CaseFile
 from tallystick.services.compliance.screening import releases, signed_log
 from tallystick.services.compliance.screening.hits import load_hits
@@ -22,6 +22,16 @@ from tallystick.services.database.store import access_log
 from tallystick.services.database.tables.screening import STOPPED
 from tallystick.services.database.visibility import Officer
 from tallystick.services.personal_data.authors import pseudonymize_subject
+
+
+class WaitingChange(NamedTuple):
+    """A change that weakens screening, and waits for two reviewers' signatures."""
+
+    id: str
+    statement: str
+    signed_by: list[str]
+    names: list[str]
+    """Every listed name and identifier that the change removes or alters."""
 
 
 def list_case_statements(snapshot: ReadSnapshot, bank: int, case: CaseFile) -> list[str]:
@@ -40,10 +50,10 @@ def list_case_statements(snapshot: ReadSnapshot, bank: int, case: CaseFile) -> l
     return list(map(policy.build_statement, changes))
 
 
-def list_changes(connection: Connection, bank: int) -> list[ScreeningChange]:
+def list_changes(connection: Connection, bank: int) -> list[WaitingChange]:
     """Return the changes of lists and settings that wait for signatures."""
     return [
-        ScreeningChange(
+        WaitingChange(
             id=change_id,
             statement=statement,
             signed_by=signed_by,
@@ -55,12 +65,12 @@ def list_changes(connection: Connection, bank: int) -> list[ScreeningChange]:
 
 async def decide_change(
     books: Books, officer: Officer, change_id: str, signature: str | None, now_ms: int
-) -> list[ScreeningChange]:
+) -> list[WaitingChange]:
     """Sign a change, or decline it if `signature` is None. Return those that still wait."""
     bank = officer.bank
     author = await asyncio.to_thread(pseudonymize_subject, books.keys, officer.name)
 
-    def write(connection: Connection) -> list[ScreeningChange]:
+    def write(connection: Connection) -> list[WaitingChange]:
         policy = signed_log.lock_policy(connection, bank)
         proposals = {item.id: item for item in signed_log.list_proposals(connection, bank)}
         if (proposal := proposals.get(change_id)) is None:

@@ -21,9 +21,6 @@ from tallystick.services.personal_data.payee_entry import build_payee, parse_pay
 from tallystick.services.personal_data.payee_records import PAYEE_RECORDS
 from tallystick.services.personal_data.record_kinds import DataSubject
 from tallystick.services.personal_data.tables import STORE
-from tests.unit.services.conftest import database
-
-__all__ = ["database"]
 
 ALDER, BIRCH = 2, 2**32 - 3
 ACCOUNT_A, ACCOUNT_B, ROOT = (bytes([n]) * 20 for n in (1, 2, 3))
