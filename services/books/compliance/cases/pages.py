@@ -20,7 +20,6 @@ from tallystick.services.books.compliance.cases.filters import (
 )
 from tallystick.services.books.compliance.cases.flow_diagram import build_flow_diagram
 from tallystick.services.books.compliance.cases.routes import send_case_export, send_case_sheet
-from tallystick.services.books.compliance.cases.signed_changes import decide_change, list_changes
 from tallystick.services.books.payments.account_fields import resolve_account
 from tallystick.services.books.web.page_table import PageTable
 from tallystick.services.books.web.request_context import PageRequest, redirect
@@ -38,6 +37,7 @@ from tallystick.services.compliance.cases.blocked_amount_queries import (
 from tallystick.services.compliance.cases.customer_queries import search_customers
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.queries import STATES, list_cases, load_case_file
+from tallystick.services.compliance.cases.signed_changes import decide_change, list_changes
 from tallystick.services.compliance.cases.views import (
     EVENT_NAMES,
     OUTCOME_NAMES,

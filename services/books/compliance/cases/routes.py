@@ -43,11 +43,6 @@ from tallystick.services.books.compliance.cases.serializers import (
     serialize_changes,
 )
 from tallystick.services.books.compliance.cases.sheets import build_sheet
-from tallystick.services.books.compliance.cases.signed_changes import (
-    decide_change,
-    list_case_statements,
-    list_changes,
-)
 from tallystick.services.compliance.cases.actions import (
     CaseAction,
     CaseChange,
@@ -56,6 +51,11 @@ from tallystick.services.compliance.cases.actions import (
 )
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.queries import list_cases, load_case_file
+from tallystick.services.compliance.cases.signed_changes import (
+    decide_change,
+    list_case_statements,
+    list_changes,
+)
 from tallystick.services.compliance.cases.views import CaseOutcome
 from tallystick.services.database.read_snapshot import ReadSnapshot
 from tallystick.services.database.store.access_log import AccessAction

@@ -4,8 +4,8 @@ from msgspec import UNSET, structs
 
 from tallystick.services.books.api.serializers import build_document
 from tallystick.services.books.compliance.cases import documents
-from tallystick.services.books.compliance.cases.signed_changes import WaitingChange
 from tallystick.services.compliance.alerts import AlertSide
+from tallystick.services.compliance.cases.signed_changes import WaitingChange
 from tallystick.services.compliance.cases.views import (
     AlertView,
     CaseFile,

@@ -13,7 +13,7 @@ from tallystick.services.books.backup.screening_state import (
     merge_screening_state,
     read_lists_and_hits,
 )
-from tallystick.services.books.compliance.cases import signed_changes
+from tallystick.services.compliance.cases import signed_changes
 from tallystick.services.compliance.cases.actions import CaseAction, CaseChange, change_case
 from tallystick.services.compliance.cases.filing import file_alerts
 from tallystick.services.compliance.cases.queries import load_case_file
