@@ -10,6 +10,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from tallystick.contracts.protocol_levels import LEVELS, NEWEST
 from tests.sim.plan import build_plan
 from tests.sim.run import run_seed
 from tests.sim.shrink import apply_changes
@@ -19,6 +20,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("seed", type=int)
     parser.add_argument("--engine", choices=("pbft", "raft"), default="pbft")
+    parser.add_argument(
+        "--level",
+        type=int,
+        choices=LEVELS,
+        default=NEWEST,
+        help="the protocol level under test (default: the newest)",
+    )
     parser.add_argument(
         "--with",
         dest="changes",
@@ -38,7 +46,8 @@ def main() -> int:
     options = parser.parse_args()
 
     try:
-        plan = apply_changes(build_plan(options.seed, options.engine), tuple(options.changes))
+        plan = build_plan(options.seed, options.engine, options.level)
+        plan = apply_changes(plan, tuple(options.changes))
     except ValueError as error:
         parser.error(str(error))
     for field in fields(plan):

@@ -423,7 +423,7 @@ def votes_before_it_executes(patch: pytest.MonkeyPatch) -> None:
 
 @mutant(
     make_test_killer(test_validation.test_block_size_limit_is_inclusive),
-    make_seed_killer(test_oversized_blocks.OVERFILLING_SEED),
+    make_seed_killer(test_oversized_blocks.OVERFILLING_SEED, level=1),  # no metering
 )
 def blocks_are_not_counted(patch: pytest.MonkeyPatch) -> None:
     """Vote for blocks of any size, so that a leader controls how long every validator works

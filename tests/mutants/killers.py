@@ -10,7 +10,9 @@ from typing import Any
 
 import pytest
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tests.scenarios.interpreter import Scenario
+from tests.sim.regression_seeds import load_regression_seeds
 from tests.sim.run import run_seed
 from tests.unit.consensus.pbft import test_view_change
 from tests.unit.node.core.proposals.proposal_harness import ProposalHarness
@@ -48,11 +50,16 @@ def make_test_killer(
     return kill
 
 
-def make_seed_killer(number: int) -> Callable[[], None]:
-    """Return a killer that runs a simulator seed and raises any violation."""
+def make_seed_killer(number: int, level: int = NEWEST) -> Callable[[], None]:
+    """Return a killer that runs a simulator seed and raises any violation. A regression seed runs
+    at the protocol level at which it failed.
+    """
+    levels = {
+        entry.seed: entry.level for entry in load_regression_seeds() if entry.engine == "pbft"
+    }
 
     def kill() -> None:
-        result = run_seed(number)
+        result = run_seed(number, level=levels.get(number, level))
         if result.violation is not None:
             raise result.violation
 

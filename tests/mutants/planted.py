@@ -21,6 +21,7 @@ from tallystick.consensus.pbft import engine as core
 from tallystick.consensus.pbft import normal_case, state, view_change
 from tallystick.consensus.pbft.messages import MESSAGE, Proposal, ViewChange, Vote
 from tallystick.contracts import invariants, membership, state_machine
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.contracts.state import Account, WorkingSet
 from tallystick.network.proofs.quorum_certificates import Certificate
 from tallystick.network.wire.frames import pack
@@ -492,13 +493,13 @@ def transfer_with_extra_cent(working: WorkingSet, transaction: Transfer, debtor:
     return decision
 
 
-PLAIN_TRANSFER = state_machine._CONTRACTS_BY_LEVEL[1][Transfer]
+PLAIN_TRANSFER = state_machine._CONTRACTS_BY_LEVEL[NEWEST][Transfer]
 
 
 @mutant(make_seed_killer(1))
 def one_cent_too_many(patch: pytest.MonkeyPatch) -> None:
     """Credit one cent too much. The node's conservation invariant must halt it before it signs."""
-    patch.setitem(state_machine._CONTRACTS_BY_LEVEL[1], Transfer, transfer_with_extra_cent)
+    patch.setitem(state_machine._CONTRACTS_BY_LEVEL[NEWEST], Transfer, transfer_with_extra_cent)
 
 
 @mutant(make_seed_killer(1))
@@ -506,7 +507,7 @@ def one_cent_too_many_and_no_invariant(patch: pytest.MonkeyPatch) -> None:
     """Credit one cent too much with the node's invariant disabled. The simulator's model must
     detect it.
     """
-    patch.setitem(state_machine._CONTRACTS_BY_LEVEL[1], Transfer, transfer_with_extra_cent)
+    patch.setitem(state_machine._CONTRACTS_BY_LEVEL[NEWEST], Transfer, transfer_with_extra_cent)
     patch.setattr(state_machine, "check_supply", lambda *_: None)
     patch.setattr(invariants, "check_supply", lambda *_: None)
 

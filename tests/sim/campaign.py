@@ -104,7 +104,7 @@ class Campaign:
     blocks: int = 0
     faults: dict[str, int] = field(default_factory=dict)
     outcomes: Counter[str] = field(default_factory=Counter)
-    """How often each case occurred, in the seeds that have protocol levels 4 and later."""
+    """How often each case occurred."""
     outcome_seeds: Counter[str] = field(default_factory=Counter)
     """In how many seeds each case occurred."""
     failures: list[tuple[int, str]] = field(default_factory=list)

@@ -19,6 +19,7 @@ from msgspec import Struct, inspect
 from msgspec.structs import replace
 
 from tallystick.consensus.pbft import messages as pbft
+from tallystick.contracts.protocol_levels import LEVELS
 from tallystick.network.proofs.receipts import Outcome, Status
 from tallystick.network.wire import vote_signing
 from tallystick.network.wire.errors import Refused
@@ -43,8 +44,6 @@ CODECS = {
 }
 CHANNELS = {kind: channel for channel, (_, union) in CODECS.items() for kind in get_args(union)}
 """The channel of every type of message."""
-FORGED_TYPES = [kind for kind in CHANNELS if kind is not messages.AttachedPayments]
-"""Forgers run below level 8, where validators ignore `AttachedPayments`."""
 _TYPES = {(channel, kind.__struct_config__.tag): kind for kind, channel in CHANNELS.items()}
 
 VOTING_TYPES = frozenset({pbft.Proposal, pbft.Vote, pbft.ViewChange, pbft.NewView})
@@ -53,6 +52,12 @@ WAIT_MS = 40
 """How long a round waits for a message of its type before it makes one up."""
 
 PROBE_INTERVAL_MS = 100
+
+
+def list_forged_types(level: int) -> list[type]:
+    """Return the types of message that validators act on at a protocol level."""
+    ignored_types = () if LEVELS[level].guards_pending else (messages.AttachedPayments,)
+    return [kind for kind in CHANNELS if kind not in ignored_types]
 
 
 def get_message_type(frame: bytes) -> type:
@@ -169,7 +174,7 @@ class Coalition:
         if self.rng.random() < 0.5:
             self._take_leadership(2 * self.world.plan.members)
         else:
-            self._arm_round(self.rng.choice(FORGED_TYPES))
+            self._arm_round(self.rng.choice(list_forged_types(self.world.plan.level)))
 
     def _take_leadership(self, tries: int) -> None:
         """Have the honest leaders hand over until a forger leads, and then attack a proposal."""

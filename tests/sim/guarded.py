@@ -4,7 +4,6 @@ It adds possible matches, late results, pauses of every kind of pending payment,
 blocks, dual approval and an account with signing limits to the consortium's workload.
 """
 
-from contextlib import ExitStack
 from functools import partial
 from random import Random
 from typing import ClassVar
@@ -51,7 +50,7 @@ from tests.sim import held_payments
 from tests.sim.checkers.guards import DAILY_LIMIT_MINOR, SCREENED_ASSET
 from tests.sim.consortium import ConsortiumWorkload
 from tests.sim.crypto import derive_spend_public_key
-from tests.sim.settling import Move, build_initial_state
+from tests.sim.settling import Move
 from tests.sim.world import World
 
 JOINT_KEYS = 90_001, 90_002
@@ -68,6 +67,7 @@ class GuardedWorkload(ConsortiumWorkload):
 
     def __init__(self, world: World, holds: held_payments.HeldPaymentWorkload, rng: Random) -> None:
         super().__init__(world, holds, rng)
+        world.chain.controls.guards.daily_limit_minor = DAILY_LIMIT_MINOR
         self.joint_account = b""
         """A customer with two keys. The other moves sign for it with the first key alone."""
         self._sequels: dict[bytes, list[Transaction]] = {}
@@ -79,10 +79,9 @@ class GuardedWorkload(ConsortiumWorkload):
     def first_level(cls, seed: int) -> int:
         return (8, 7, 7, 8, 7, 8, 8, 6)[seed % 8]
 
-    @classmethod
-    def network(cls, seed: int) -> ExitStack:
-        build_state = partial(_build_state_with_low_limit, cls.first_level(seed))
-        return held_payments.patch_protocol_level(build_state, cls.last_level)
+    @staticmethod
+    def build_initial_state(level: int, genesis: Genesis) -> BlockResult:
+        return _build_state_with_low_limit(level, genesis)
 
     def on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
         super().on_outcome(height, transaction, outcome)
@@ -290,7 +289,7 @@ class GuardedWorkload(ConsortiumWorkload):
 
 def _build_state_with_low_limit(level: int, genesis: Genesis) -> BlockResult:
     """Return an initial state in which customers reach the 24-hour limit of the screened asset."""
-    state = build_initial_state(level, genesis)
+    state = held_payments.build_initial_state(level, genesis)
     limits = tuple(
         replace(limit, limit_minor=DAILY_LIMIT_MINOR)
         if (limit.rule, limit.asset, limit.tier) == (DAILY_RULE, SCREENED_ASSET, CUSTOMER_TIER)

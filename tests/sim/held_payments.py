@@ -1,8 +1,8 @@
-"""Generates held payments and reviewers' decisions, the client workload of protocol level 3.
+"""Generates held payments and reviewers' decisions.
 
-The network starts at that level, and its governor allows manual review of every payment up to a
-limit. Halfway through the fault phase, the network is upgraded to a level with no changes, which
-must not affect held payments. All draws use a separate random stream.
+The governor allows manual review of every payment up to a limit. Halfway through the fault phase,
+the network is upgraded to a level with no changes, which must not affect held payments. All draws
+use a separate random stream.
 """
 
 from collections.abc import Callable
@@ -13,11 +13,8 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from tallystick.common.errors import require_present
-from tallystick.contracts import BlockResult, build_genesis_state, state_machine
+from tallystick.contracts import BlockResult, state_machine
 from tallystick.contracts.protocol_levels import LEVELS
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.contracts.upgrade import build_upgrade_records
 from tallystick.network.proofs.governance_records import (
     LIMITS,
     RULES_KEY,
@@ -38,21 +35,19 @@ from tallystick.network.wire.transactions import (
 )
 from tallystick.node.core.ledger import ledger, state_loader
 from tests.decision_fields import payment_fields
+from tests.sim.first_level import build_state_at_level
 from tests.sim.plan import BANKS
 from tests.sim.workload import Payer, Workload
 
-LEVEL = 3
 CAP_MINOR, DUAL_APPROVAL_MINOR, REVIEW_MAX_MINOR = 3_000, 5_000, 8_000
 """The amounts above which a payment is held, requires dual approval, and is rejected,
 respectively.
 """
 
 
-def build_level_3_state(genesis: Genesis) -> BlockResult:
-    """Return the initial state of a network at protocol level 3, with limits for rule R02."""
-    initial = build_genesis_state(genesis)
-    members = MEMBERSHIP.decode(require_present(initial.records[MEMBERS_KEY], "members"))
-    initial.records.update(build_upgrade_records(LEVELS[LEVEL], members))
+def build_initial_state(level: int, genesis: Genesis) -> BlockResult:
+    """Return the initial state of a network at `level`, with limits for rule R02."""
+    initial = build_state_at_level(level, genesis)
     limits = decode_limits(initial.records[RULES_KEY])
     entries = [
         replace(entry, rule=rule, limit_minor=limit_minor)
@@ -65,9 +60,7 @@ def build_level_3_state(genesis: Genesis) -> BlockResult:
     return initial
 
 
-def patch_protocol_level(
-    first: Callable[[Genesis], BlockResult] = build_level_3_state, last: int = LEVEL
-) -> ExitStack:
+def patch_protocol_level(first: Callable[[Genesis], BlockResult], last: int) -> ExitStack:
     """Return a context in which `first` creates networks, and the protocol level after `last` has
     no changes.
     """

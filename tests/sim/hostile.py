@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from dataclasses import replace as changed
 from random import Random
+from unittest.mock import patch
 
 from msgspec.structs import replace
 
@@ -353,6 +354,21 @@ def force_oversized_blocks(core: Replica) -> None:
     for their size.
     """
     core.block_builder = changed(core.block_builder, pool=OverfillingMempool(core.pool))  # type: ignore[arg-type]
+
+
+def exceed_execution_budget(core: Replica) -> None:
+    """Make a validator execute four budgets per block. Metered execution would otherwise cut its
+    oversized blocks down to valid ones.
+    """
+    ledger, execute, parameters = core.ledger, core.ledger.execute, core.ledger.genesis.parameters
+    parameters = replace(parameters, block_work_max=4 * parameters.block_work_max)
+    genesis = replace(ledger.genesis, parameters=parameters)
+
+    def execute_with_larger_budget(*arguments):
+        with patch.object(ledger, "genesis", genesis):
+            return execute(*arguments)
+
+    ledger.execute = execute_with_larger_budget
 
 
 def is_valid_frame(frame: bytes) -> bool:

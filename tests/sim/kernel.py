@@ -56,6 +56,7 @@ from tests.sim.checkers import Violation, require
 from tests.sim.checkers.ballots import RaftMessageChecker
 from tests.sim.checkers.chain import BalanceModel, Chain
 from tests.sim.checkers.clients import AcknowledgementChecker, ClientChecker
+from tests.sim.checkers.controls import ControlsChecker
 from tests.sim.checkers.epochs import BallotsByEpoch, EpochChecker, VotesByEpoch
 from tests.sim.checkers.history import HistoryChecker
 from tests.sim.checkers.set_back import RollbackChecker
@@ -64,7 +65,7 @@ from tests.sim.checkers.waiting import WaitingTimeChecker, compute_wait_ms_max
 from tests.sim.clock import Clock
 from tests.sim.crypto import CachingBodyChecker, Signer, VoteKeys
 from tests.sim.disk import PendingWrite, PowerLost, SimDisk
-from tests.sim.hostile import ByzantineValidator, force_oversized_blocks
+from tests.sim.hostile import ByzantineValidator, exceed_execution_budget, force_oversized_blocks
 from tests.sim.hosts import OBSERVER, Host
 from tests.sim.maintenance_process import MaintenanceProcess
 from tests.sim.net import Pair, SimulatedNetwork
@@ -113,6 +114,7 @@ class Kernel(Timeline):
         times = self.genesis.parameters
         model = BalanceModel(reserved_ms=2 * times.max_validity_ms + times.window_ms)
         self.chain = Chain(self.epochs, self.bodies.get_raw, times, model=model)
+        self.chain.controls = ControlsChecker(level=plan.genesis_level)
         chain_id = Ledger(self.genesis, SimDisk().store).chain
         self.clients = ClientChecker(chain_id, self.keys, self.bodies, self.chain)
         self.history = HistoryChecker(self.chain.model)
@@ -222,6 +224,8 @@ class Kernel(Timeline):
                 raise Violation("I5", f"{host.name} refuses to start: {error}") from error
             if self.plan.hostile.get(host.node) == OVERFILLER:
                 force_oversized_blocks(host.core)
+                if self.plan.genesis_level > 1:
+                    exceed_execution_budget(host.core)
         if host.honest:
             self.chain.on_restart(host.name, host.core.ledger, host.durable)
             self.holders.on_restart(host.name, host.node, disk.store, host.core.ledger)

@@ -16,6 +16,7 @@ from typing import Literal
 
 from msgspec.structs import replace as with_fields
 
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs.quorum_certificates import (
     max_byzantine_faults,
     max_crash_faults,
@@ -148,9 +149,7 @@ release.
 """
 
 HOLDS_FROM = 15_000_000
-"""The first seed, for both engines, with held payments. The network starts at protocol level 3 and
-is upgraded once more.
-"""
+"""The first seed, for both engines, with held payments, and an upgrade while they are held."""
 
 SCORING_FROM = 16_000_000
 """The first seed, for both engines, in which a service provides fraud scores for rule R28."""
@@ -276,6 +275,15 @@ class Plan:
     """The Raft validator whose machine is rolled back once enough peers hold the statements that it
     will forget. The machine is then lost.
     """
+    level: int = NEWEST
+    """The protocol level under test. The ranges that test the upgrade to one particular level
+    ignore it.
+    """
+
+    @property
+    def genesis_level(self) -> int:
+        """The level that the genesis document selects. Runs with upgrades set up their own."""
+        return self.level if self.seed < UPGRADES_FROM else 1
 
     @property
     def quorum(self) -> int:
@@ -304,8 +312,12 @@ class Plan:
         )
 
 
-def build_plan(seed: int, engine: Engine = "pbft") -> Plan:
+def build_plan(seed: int, engine: Engine = "pbft", level: int = NEWEST) -> Plan:
     """Return the plan for `seed`, with everything that is decided before the run starts."""
+    return replace(_draw_plan(seed, engine), level=level)
+
+
+def _draw_plan(seed: int, engine: Engine) -> Plan:
     if seed in LATENCY_SEEDS:
         return _draw_latency_plan(seed, engine)
     if engine == "pbft" and seed in FORGERY_SEEDS:

@@ -8,12 +8,14 @@ import traceback
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from unittest.mock import patch
 
 from msgspec.structs import replace
 
 from tallystick.common.errors import OperationalError
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.proofs import trust, verifier
 from tallystick.network.proofs.receipts import BUNDLE, Outcome, Receipt, build_receipt
 from tallystick.network.wire.errors import Refused
@@ -118,7 +120,7 @@ class Result:
     score_counts: dict[str, int] = field(default_factory=dict)
     """How often each fraud scoring case occurred."""
     outcomes: dict[str, int] = field(default_factory=dict)
-    """From `SETTLING_FROM` on, how often each kind of transaction had each outcome."""
+    """How often each kind of transaction had each outcome."""
     rotations: int = 0
     """How many of the validator set changes were key rotations."""
     latency: LatencyReport | None = None
@@ -156,9 +158,8 @@ class Simulation:
             else None
         )
         if plan.seed >= HOLDS_FROM:
-            self.upgrader = ProtocolUpgrade(
-                self.world, self.clients, self.purse, held_payments.LEVEL + 1
-            )
+            self.upgrader = ProtocolUpgrade(self.world, self.clients, self.purse, plan.level + 1)
+            self.world.chain.controls = ControlsChecker(level=plan.level)
             rng = Random(f"waiting/{plan.engine}/{plan.seed}")
             self.clients.waiting = holds = held_payments.HeldPaymentWorkload(self.clients, rng)
             if plan.seed >= SETTLING_FROM:
@@ -186,11 +187,11 @@ class Simulation:
 
     def _add_settling_workload(self, holds: held_payments.HeldPaymentWorkload) -> None:
         plan, workload_class = self.plan, workload_for_seed(self.plan.seed)
-        levels = workload_class.first_level(plan.seed) + 1, workload_class.last_level + 1
-        self.upgrader = StepwiseUpgrade(self.world, self.clients, self.purse, *levels)
-        self.world.chain.controls = controls = ControlsChecker(
-            level=workload_class.first_level(plan.seed)
+        first_level, last_level = workload_class.select_levels(plan)
+        self.upgrader = StepwiseUpgrade(
+            self.world, self.clients, self.purse, first_level + 1, last_level + 1
         )
+        self.world.chain.controls = controls = ControlsChecker(level=first_level)
         self.world.chain.queues = QueueChecker(controls)
         self.clients.waiting = workload_class(
             self.world, holds, Random(f"settling/{plan.engine}/{plan.seed}")
@@ -601,12 +602,13 @@ def run_seed(
     record_trace: bool = False,
     plan: Plan | None = None,
     engine: Engine = "pbft",
+    level: int = NEWEST,
 ) -> Result:
     """Run one seed or a custom plan. Misbehaviour of the simulated nodes is reported in the result
     and never raised.
     """
-    plan = plan or build_plan(seed, engine)
-    with _network_context(plan.seed):
+    plan = plan or build_plan(seed, engine, level)
+    with _network_context(plan):
         return _run_simulation(Simulation(plan, make_replica, record_trace), seed)
 
 
@@ -619,17 +621,18 @@ def workload_for_seed(seed: int) -> type[SettlingWorkload]:
     )
 
 
-def _network_context(seed: int) -> AbstractContextManager[object]:
-    """Return a context in which networks start at the seed's protocol level."""
-    if seed >= SETTLING_FROM:
-        return workload_for_seed(seed).network(seed)
-    if seed >= HOLDS_FROM:
-        return held_payments.patch_protocol_level(
-            scoring.build_initial_state
-            if seed >= SCORING_FROM
-            else held_payments.build_level_3_state
-        )
-    return nullcontext()
+def _network_context(plan: Plan) -> AbstractContextManager[object]:
+    """Return a context in which networks start with the state that the seed's workload needs."""
+    if plan.seed < HOLDS_FROM:
+        return nullcontext()
+    if plan.seed >= SETTLING_FROM:
+        workload = workload_for_seed(plan.seed)
+        first_level, last_level = workload.select_levels(plan)
+    else:
+        workload = scoring if plan.seed >= SCORING_FROM else held_payments
+        first_level = last_level = plan.level
+    build_state = partial(workload.build_initial_state, first_level)
+    return held_payments.patch_protocol_level(build_state, last_level)
 
 
 def _run_simulation(simulation: Simulation, seed: int) -> Result:

@@ -67,11 +67,11 @@ def _random_rule(rng: Random) -> ScoreRule:
     return ScoreRule(HIGH_POINTS, rng.random() < 0.8, rng.random() < 0.5, rng.choice((0, 20, 50)))
 
 
-def build_initial_state(genesis: Genesis) -> BlockResult:
-    """Return the initial state of `waiting.build_level_3_state`, with an approved scoring service
+def build_initial_state(level: int, genesis: Genesis) -> BlockResult:
+    """Return the initial state of `held_payments`, with an approved scoring service
     and limits for rule R28.
     """
-    state, scores = held_payments.build_level_3_state(genesis), initial_scores(genesis)
+    state, scores = held_payments.build_initial_state(level, genesis), initial_scores(genesis)
     limits, rule_limit = (
         decode_limits(state.records[RULES_KEY]),
         require_present(scores.rule, "a rule").limit,

@@ -11,20 +11,19 @@ from tallystick.network.wire.transactions.codec import decode
 from tests.sim.crypto import derive_spend_public_key
 from tests.sim.guarded import BLOCK, JOINT_KEYS, GuardedWorkload
 from tests.sim.held_payments import DUAL_APPROVAL_MINOR
+from tests.sim.plan import Plan
 from tests.sim.settling import Move
 
 SEPARATED_FROM = 22_000_000
-"""The first seed, for both engines, that reaches protocol level 9."""
+"""The first seed, for both engines, that runs every workload at the newest protocol level."""
 
 
 class SeparatedWorkload(GuardedWorkload):
     """Adds the transactions whose rules level 9 changes."""
 
-    last_level: ClassVar[int] = 9
-
     @classmethod
-    def first_level(cls, seed: int) -> int:
-        return 9 - seed % 2
+    def select_levels(cls, plan: Plan) -> tuple[int, int]:
+        return plan.level - plan.seed % 2, plan.level
 
     def name_limit_signer(self) -> list[Transaction]:
         """Name one key of the joint account, and pay with the first."""

@@ -3,25 +3,18 @@
 A network starts at level 3, 4 or 5 and is upgraded step by step while payments are pending, at last
 to a level with no changes. All draws use a separate random stream.
 
-To add a later level's workload, subclass `SettlingWorkload` with a longer `moves` table and a
-higher `last_level`, and use it for a new range of seeds. Changing this table would change existing
-seeds.
+To add a later level's workload, append moves for that level to the table of the last subclass,
+which runs at the newest level. Changing the moves of an existing level would change existing seeds.
 """
 
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
-from functools import partial
 from random import Random
 from typing import Any, ClassVar, cast
 
-from tallystick.common.errors import require_present
 from tallystick.contracts import Account, BlockResult
 from tallystick.contracts.aml.rule_outcome import HOLD, REPORT
 from tallystick.contracts.deadlines import id_reservation_ms
-from tallystick.contracts.protocol_levels import LEVEL_KEY, LEVELS, decode_level
-from tallystick.contracts.state import MEMBERS_KEY, MEMBERSHIP
-from tallystick.contracts.upgrade import build_upgrade_records
-from tallystick.network.proofs.control_records import CONTROLS_FROM, CONTROLS_FROM_KEY, ControlsFrom
+from tallystick.contracts.protocol_levels import LEVEL_KEY, decode_level
 from tallystick.network.proofs.governance_records import role_key, setting_digest
 from tallystick.network.proofs.receipts import Outcome
 from tallystick.network.wire.genesis import Genesis
@@ -38,7 +31,7 @@ from tallystick.network.wire.transactions.instructions import InstructionOption,
 from tallystick.node.core.ledger.ledger import Ledger
 from tests.ledger_actions import T, TransactionBuilders, limit_row
 from tests.sim import held_payments
-from tests.sim.plan import BANKS
+from tests.sim.plan import BANKS, Plan
 from tests.sim.world import World
 
 AUTHORITY = 2
@@ -71,11 +64,13 @@ class SettlingWorkload(TransactionBuilders):
         return (cls.last_level, cls.last_level - 1, cls.last_level, 3)[seed % 4]
 
     @classmethod
-    def network(cls, seed: int) -> ExitStack:
-        """Return a context in which networks start at the seed's first level."""
-        return held_payments.patch_protocol_level(
-            partial(build_initial_state, cls.first_level(seed)), cls.last_level
-        )
+    def select_levels(cls, plan: Plan) -> tuple[int, int]:
+        """Return the first and the last real protocol level of a run."""
+        return cls.first_level(plan.seed), cls.last_level
+
+    @staticmethod
+    def build_initial_state(level: int, genesis: Genesis) -> BlockResult:
+        return held_payments.build_initial_state(level, genesis)
 
     def on_outcome(self, height: int, transaction: Transaction, outcome: Outcome) -> None:
         self.holds.on_outcome(height, transaction, outcome)
@@ -320,13 +315,3 @@ class SettlingWorkload(TransactionBuilders):
         (5, redeem, 1),
     )
     """Each move with the first protocol level that has it, and its weight."""
-
-
-def build_initial_state(level: int, genesis: Genesis) -> BlockResult:
-    """Return the initial state of `waiting.build_level_3_state` at another protocol level."""
-    state = held_payments.build_level_3_state(genesis)
-    members = MEMBERSHIP.decode(require_present(state.records[MEMBERS_KEY], "members"))
-    state.records.update(build_upgrade_records(LEVELS[level], members))
-    if LEVELS[level].controls:
-        state.records[CONTROLS_FROM_KEY] = CONTROLS_FROM.encode(ControlsFrom(1, 1))
-    return state

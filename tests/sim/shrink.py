@@ -124,6 +124,6 @@ def shrink(
 def replay_command(plan: Plan, changes: tuple[str, ...] = ()) -> str:
     """Return the command that replays the plan with these changes."""
     engine = "" if plan.engine == "pbft" else f" --engine {plan.engine}"
-    return f"./scripts/replay {plan.seed}{engine}" + "".join(
+    return f"./scripts/replay {plan.seed}{engine} --level {plan.level}" + "".join(
         f" --with {change}" for change in changes
     )

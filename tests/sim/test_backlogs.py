@@ -7,12 +7,12 @@ import pytest
 from msgspec.structs import replace as with_fields
 
 from tallystick.consensus.pbft.rejoin import RejoinTimer
+from tallystick.contracts.protocol_levels import NEWEST
 from tallystick.network.wire.transactions import Instruction, Leg
 from tallystick.node.core.events import Wait
 from tallystick.node.core.proposals.waiting_time import ROUND_LOAD
 from tests.selection import mark_long_after
-from tests.sim.checkers.controls import ControlsChecker
-from tests.sim.held_payments import patch_protocol_level
+from tests.sim.held_payments import build_initial_state, patch_protocol_level
 from tests.sim.latency import WARM_UP_MS
 from tests.sim.latency_plan import (
     SCALE,
@@ -23,10 +23,9 @@ from tests.sim.latency_plan import (
 )
 from tests.sim.plan import BACKLOGS_FROM, build_latency_plan
 from tests.sim.run import Simulation, run_seed
-from tests.sim.settling import build_initial_state
 from tests.sim.strategists import Strategist
 
-LEVEL, BUDGET = 8, 40_000 // SCALE
+BUDGET = 40_000 // SCALE
 LARGE_ACCOUNTS = [bytes([number]) * 20 for number in range(1, 13)]
 HALF_LOAD_MS = compute_half_load_interval_ms(100, SCALE)
 DEMAND = Strategy(flood="valid", demand="view change")
@@ -34,7 +33,7 @@ DEMAND = Strategy(flood="valid", demand="view change")
 
 def build_state(genesis):
     """Add accounts with 64 balances each, which are costly to load."""
-    state = build_initial_state(LEVEL, genesis)
+    state = build_initial_state(NEWEST, genesis)
     root = next(iter(state.accounts.values()))
     balances = tuple((f"A{number:02}", 0) for number in range(64))
     for serial, account in enumerate(LARGE_ACCOUNTS, 100):
@@ -59,9 +58,8 @@ def select_two_per_bank(strategist, _transactions_max, _work_max):
 def run_plan(latency, block_size=2_000 // SCALE, **options):
     plan = build_latency_plan(latency, **options)
     limits = {"block_work_max": BUDGET, "block_transactions_max": block_size}
-    with patch_protocol_level(build_state, LEVEL):
+    with patch_protocol_level(build_state, NEWEST):
         simulation = Simulation(replace(plan, parameters=with_fields(plan.parameters, **limits)))
-        simulation.world.chain.controls = ControlsChecker(level=LEVEL)
         simulation.run_fault_phase()
     return simulation.latency.report
 

@@ -47,10 +47,13 @@ def test_shrinking_rejects_plan_that_violates_different_invariant() -> None:
 
 
 def test_replay_command_includes_changes() -> None:
-    plan = build_plan(4, "raft")
+    plan = build_plan(4, "raft", level=8)
     changes = ("without=pause", "members=3")
     command = replay_command(plan, changes)
-    assert command == "./scripts/replay 4 --engine raft --with without=pause --with members=3"
+    assert (
+        command
+        == "./scripts/replay 4 --engine raft --level 8 --with without=pause --with members=3"
+    )
     with pytest.raises(ValueError, match="no such change"):
         apply_change(plan, "faster")
 

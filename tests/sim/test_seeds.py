@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tallystick.contracts.protocol_levels import LEVEL_KEY, NEWEST, decode_level
 from tests.selection import mark_long_after
 from tests.sim.failures import describe_failures
 from tests.sim.member_change_plan import KINDS
@@ -37,10 +38,11 @@ from tests.sim.plan import (
     Engine,
     build_plan,
 )
+from tests.sim.regression_seeds import load_regression_seeds
 from tests.sim.run import Result, run_seed
+from tests.sim.world import World
 
 ROOT = Path(__file__).resolve().parent.parent.parent
-REGRESSIONS = ROOT / "tests" / "regressions" / "seeds.txt"
 
 CHUNK = 10
 DEFAULT: list[tuple[Engine, int]] = [
@@ -97,28 +99,17 @@ def test_invariants_hold_in_default_seeds(engine: Engine, first: int) -> None:
         assert sum(result.epochs for result in results) >= epochs_min
 
 
-def load_regression_seeds() -> list[tuple[Engine, int, str]]:
-    """Return the regression seeds. Lines have the form `SEED STORY` for PBFT and `raft/SEED STORY`
-    for Raft.
-    """
-    lines = REGRESSIONS.read_text("utf-8").splitlines()
-    entries = [
-        line.split(maxsplit=1) for line in lines if line.strip() and not line.startswith("#")
-    ]
-    return [
-        (
-            "raft" if name.startswith("raft/") else "pbft",
-            int(name.removeprefix("raft/")),
-            description,
-        )
-        for name, description in entries
-    ]
+@pytest.mark.parametrize(("engine", "seed", "level", "story"), load_regression_seeds())
+def test_regression_seed_passes(engine: Engine, seed: int, level: int, story: str) -> None:
+    assert run_seed(seed, engine=engine, level=level).violation is None, story
 
 
-@pytest.mark.parametrize(("engine", "seed", "story"), load_regression_seeds())
-def test_regression_seed_passes(engine: Engine, seed: int, story: str) -> None:
-    assert story
-    run_passing_seeds(engine, range(seed, seed + 1))
+def test_nodes_start_at_the_newest_level_unless_the_plan_names_another() -> None:
+    for plan, level in ((build_plan(1), NEWEST), (build_plan(1, level=1), 1)):
+        world = World(plan)
+        world.start_all()
+        records = [host.core.ledger.state.record(LEVEL_KEY) for host in world.hosts]
+        assert {decode_level(record).number for record in records} == {level}
 
 
 def test_seed_trace_is_deterministic_across_processes() -> None:

@@ -33,6 +33,7 @@ from tallystick.network.wire.transactions.codec import decode
 from tallystick.node.core.effects import Answer
 from tallystick.node.core.events import Wait
 from tests.sim.crypto import TransactionSigner, VoteKeys, derive_spend_public_key
+from tests.sim.first_level import build_network_name
 from tests.sim.plan import BANKS, BUSY_FROM, EPOCH_MS, ROTATING_FROM, Plan
 
 CAP_MINOR = 50_000
@@ -90,7 +91,7 @@ def build_genesis(plan: Plan, keys: VoteKeys) -> Genesis:
     created_ms = EPOCH_MS - 1_000
     return Genesis(
         1,
-        f"sim {plan.seed}",
+        build_network_name(plan.seed, plan.genesis_level),
         0,
         plan.engine,
         created_ms,
@@ -153,7 +154,7 @@ class Workload:
     new_keys: dict[bytes, int] = field(default_factory=dict)
     """Maps the id of an `OpenAccount` or `ReplaceKeys` to the number of the account's new key."""
     waiting: "TransactionGenerator | None" = None
-    """The generator of held payments and related transactions, at protocol level 3."""
+    """The generator of held payments and related transactions, if the run has them."""
     _count: int = 0
 
     def __post_init__(self) -> None:

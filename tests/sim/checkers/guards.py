@@ -47,6 +47,7 @@ from tallystick.network.wire.transactions.controls import (
 from tallystick.network.wire.transactions.instructions import ResolveAction
 from tests.sim.checkers import require
 from tests.sim.checkers.legs import list_movements
+from tests.sim.workload import ROLLING_MINOR
 
 SCREENED_ASSET, DAILY_LIMIT_MINOR = "EUR", 2_500
 """The asset in which the workload of level 8 gives customers a low 24-hour limit (rule R04)."""
@@ -79,6 +80,8 @@ class GuardChecker:
     roots: dict[bytes, bytes]
     """Maps each customer account to its bank's root account."""
     case_counts: Counter[str]
+    daily_limit_minor: int = ROLLING_MINOR
+    """A customer's 24-hour limit in `SCREENED_ASSET`."""
     is_guarded: bool = False
     """Whether level 8 applies to the current block."""
     pending: dict[bytes, PendingPayment] = field(default_factory=dict)
@@ -185,7 +188,7 @@ class GuardChecker:
         total_minor = (
             self.unreviewed_minor[payment.account] + _sum_by_asset(payment)[SCREENED_ASSET]
         )
-        if state == HELD and total_minor > DAILY_LIMIT_MINOR:
+        if state == HELD and total_minor > self.daily_limit_minor:
             self._count("hold above the 24-hour limit")
         assessment = self._find_assessment(payment.account, outcome.digest)
         is_match = assessment is not None and bool(assessment.value & POSSIBLE_MATCH)
@@ -234,7 +237,7 @@ class GuardChecker:
     def _count_unreviewed(self, payment: Transaction) -> None:
         if self.is_guarded and payment.account in self.roots:
             self.unreviewed_minor[payment.account] += _sum_by_asset(payment)[SCREENED_ASSET]
-            is_within = self.unreviewed_minor[payment.account] <= DAILY_LIMIT_MINOR
+            is_within = self.unreviewed_minor[payment.account] <= self.daily_limit_minor
             require(is_within, "I10", "payments passed the 24-hour limit without a reviewer")
 
     def _record_credits(self, payment: Transaction, digest: bytes) -> None:

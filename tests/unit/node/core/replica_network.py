@@ -382,7 +382,7 @@ class ReplicaNetwork:
 
 def plan_for(members: int, parameters: Parameters) -> Plan:
     """Return a simulator plan in which only the network size and parameters are relevant."""
-    return replace(build_plan(1), members=members, parameters=parameters)
+    return replace(build_plan(1, level=1), members=members, parameters=parameters)
 
 
 __all__ = ["STEADY", "FakeNode", "ReplicaNetwork"]
