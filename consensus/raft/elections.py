@@ -231,7 +231,11 @@ def on_request_vote_reply(
         return
     if reply.pre_vote:
         if not reply.granted and reply.term > state.term:
+            was_campaigning = state.role is Role.PRE_CANDIDATE
             advance_term(state, reply.term, now_ms)  # so that our next pre-vote uses a higher term
+            if was_campaigning and state.election_timer.is_network_slow:
+                # Ours may be the only log that can win, and a whole timeout lasts many seconds.
+                state.election_timer.retry(now_ms)
         elif state.role is Role.PRE_CANDIDATE:
             expected_term = state.term + 1 if reply.granted else state.term
             if reply.term == expected_term or not reply.granted:
