@@ -86,6 +86,7 @@ def books(installation: Installation, network: RunningNetwork) -> None:
             "the books did not index the account's funding",
         )
     installation.import_all("services.books", "services.personal_data", "services.iso")
+    installation.import_all("services.compliance", "services.database", "services.runtime")
 
 
 def events(installation: Installation, network: RunningNetwork) -> None:
